@@ -31,6 +31,28 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .compile_protos(&PROTOS, &[ROOT])?;
     use_own_channel(&out.join("sim"))?;
 
+    // `field_count.rs` needs the nested and repeated fields of every message.
+    let mut layouts = String::new();
+    for file in &descriptors.file {
+        for message in &file.message_type {
+            let name = layout_of(&format!(".{}.{}", file.package(), message.name()));
+            layouts += &format!("#[allow(dead_code)] static {name}: Layout = Layout(&[");
+            for field in &message.field {
+                let is_repeated = field.label().as_str_name() == "LABEL_REPEATED";
+                let content = match field.r#type().as_str_name() {
+                    "TYPE_MESSAGE" => format!("Message(&{})", layout_of(field.type_name())),
+                    _ if !is_repeated => continue,
+                    "TYPE_STRING" | "TYPE_BYTES" => "Bytes".to_string(),
+                    _ => "Numbers".to_string(),
+                };
+                let number = field.number();
+                layouts += &format!("Field::new({number}, {is_repeated}, Content::{content}),");
+            }
+            layouts += "]);\n";
+        }
+    }
+    layouts += "static REQUESTS: &[(&str, &Layout)] = &[\n";
+
     // Each peer RPC gets a match arm in `Method::at` in `transport/simulated.rs`, and each unary
     // client RPC gets a `unary::Unary` implementation.
     let mut arms = String::new();
@@ -42,6 +64,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                 let input = type_of(method.input_type());
                 let output = type_of(method.output_type());
                 let streams = method.client_streaming();
+                layouts += &format!("({path:?}, &{}),\n", layout_of(method.input_type()));
 
                 if service.name() == "Peer" {
                     let method = format!("Method::new::<{input}, {output}>({streams})");
@@ -57,6 +80,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             }
         }
     }
+    fs::write(out.join("layouts.rs"), layouts + "];")?;
     fs::write(out.join("unary.rs"), implementations)?;
     Ok(fs::write(out.join("methods.rs"), format!("match path {{\n{arms}_ => None }}"))?)
 }
@@ -79,4 +103,9 @@ fn type_of(message: &str) -> String {
     let (package, name) = message.rsplit_once('.').expect("every message has a package");
     let module = package.replace(".grpc.health.v1", ".health").replace('.', "::");
     format!("crate{module}::{}", name.to_upper_camel_case())
+}
+
+/// The name of the generated `Layout` for a message such as `.etcdserverpb.HashKVRequest`.
+fn layout_of(message: &str) -> String {
+    message.trim_start_matches('.').replace('.', "_").to_uppercase()
 }

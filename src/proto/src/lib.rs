@@ -6,6 +6,7 @@
 
 mod codec;
 mod error;
+mod field_count;
 mod lease_id;
 mod prefix;
 mod status;
@@ -15,6 +16,7 @@ pub mod unary;
 
 pub use codec::decode;
 pub use error::{Error, Result, Shortfall};
+pub use field_count::{FieldCount, Layout};
 pub use lease_id::LeaseId;
 pub use prefix::prefix_end;
 pub use status::{

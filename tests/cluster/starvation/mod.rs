@@ -2,6 +2,7 @@
 //! the floods at full size.
 //!
 //! - [`charges`]: what admission control charges, compared with the real cost.
+//! - [`decoding`]: requests that are cheap to send but expensive to decode.
 //! - [`floods`]: request and connection floods alongside a well-behaved client.
 //! - [`greedy`]: the client that sends the floods.
 //! - [`keys`]: writes many keys, for `charges` and `memory`.
@@ -11,6 +12,7 @@
 //! - [`unauthenticated`]: unauthenticated floods on every route of every port.
 
 mod charges;
+mod decoding;
 mod floods;
 mod greedy;
 mod keys;

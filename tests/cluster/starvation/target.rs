@@ -1,6 +1,5 @@
 //! The member being flooded, and the well-behaved ("quiet") client that it must keep serving.
 
-use super::greedy::size;
 use crate::binary;
 use crate::support::client::{bounded, channel, get_request, kv, leader, put_request};
 use crate::support::timeouts::TIMEOUT;
@@ -17,7 +16,7 @@ pub(super) const WAIT: Wait = Wait::up_to(TIMEOUT).pause_ms(100);
 /// The time limit for a flood. Without it, a stuck flood would run until the quiet client filled
 /// the storage quota.
 const FLOOD_MAX: Duration = Duration::from_secs(300);
-/// The memory limit of each member.
+/// The memory limit of each member. A member without a limit must also stay below it.
 const MEMORY_MIB: usize = 256;
 
 /// The cluster leader, which receives the floods.
@@ -33,12 +32,18 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Starts one member, or three for floods of full size, with these additional flags.
+    /// Starts three members with a memory limit and these additional flags.
     pub(super) async fn start(more: &[&str]) -> Target {
         let memory = format!("--memory-limit-bytes={}", MEMORY_MIB << 20);
-        let count = size(1, 3);
-        let mut cluster =
-            Cluster::prepare(&binary(), count, &[&[&*memory], more].concat()).unwrap();
+        Target::start_without_memory_limit(&[&[&*memory], more].concat()).await
+    }
+
+    /// Starts three members that may use all of the machine's memory, so that eviction does not
+    /// mask the cost of a flood.
+    pub(super) async fn start_without_memory_limit(flags: &[&str]) -> Target {
+        // A single member would remain the leader however long it stalled.
+        let count = 3;
+        let mut cluster = Cluster::prepare(&binary(), count, flags).unwrap();
 
         let ports = free_ports(count).unwrap();
         let probes = |member: usize| format!("http://127.0.0.1:{}", ports[member]);

@@ -115,8 +115,7 @@ async fn send_unread(url: &str, route: &Route, count: usize) -> TcpStream {
 
 #[tokio::test]
 async fn unauthenticated_requests_use_little_memory_on_every_route() {
-    // Set the limit high enough that eviction does not mask the cost of the requests.
-    let mut target = Target::start(&["--memory-limit-bytes=17179869184", "--bcrypt-cost=4"]).await;
+    let mut target = Target::start_without_memory_limit(&["--bcrypt-cost=4"]).await;
     fill_recording(&target.url).await;
     target.token = Some(enable_auth(&target.url).await);
     let pid = [target.cluster.pids()[target.member]];

@@ -1,42 +1,64 @@
-//! Decodes messages from a request body, leaving validation to tonic.
+//! Splits a request body into messages, and admits each through its `Bounds` before decoding it.
 
+use crate::api::bounds::Bounds;
 use bytes::{Buf, Bytes};
+use detcd_server::admission::Permit;
+use futures::stream::{self, BoxStream};
 use prost::Message;
 use tonic::body::Body;
 use tonic::{Request, Status};
-use tonic_prost::ProstDecoder;
 use wire_tonic::Streaming;
 use wire_tonic::codec::{DecodeBuf, Decoder};
 
-/// An uncompressed request body.
+/// The requests of a client-streaming RPC. An error ends the stream.
+pub(super) type Requests<M> = BoxStream<'static, Result<M, Status>>;
+
+/// The messages in an uncompressed request body.
 pub(crate) struct Messages {
-    pub(crate) body: Body,
-    /// The maximum message size. Larger messages are rejected.
-    pub(crate) bytes_max: usize,
+    /// Boxed to keep the futures that pass it along small.
+    encoded: Box<Streaming<Bytes>>,
+    bounds: Bounds,
+    permit: Permit,
 }
 
 impl Messages {
+    pub(crate) fn new(body: Body, bounds: Bounds, permit: Permit) -> Messages {
+        let encoded = Streaming::new_request(Undecoded, body, None, Some(bounds.bytes_max));
+        Messages { encoded: Box::new(encoded), bounds, permit }
+    }
+
     /// Decodes the requests of a client-streaming RPC.
-    pub(super) fn stream<M: Message + Default + 'static>(self) -> Streaming<M> {
-        Streaming::new_request(ProstDecoder::default(), self.body, None, Some(self.bytes_max))
+    pub(super) fn stream<M: Message + Default + 'static>(self) -> Requests<M> {
+        Box::pin(stream::try_unfold(self, |mut messages| async {
+            let Some(message) = messages.next().await? else { return Ok(None) };
+            Ok(Some((detcd_proto::decode(message)?, messages)))
+        }))
+    }
+
+    /// Returns the next encoded message once it may be decoded, or `None` at the end of the body.
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        let Some(message) = self.encoded.message().await? else { return Ok(None) };
+        self.bounds.admit(&message, &self.permit).await?;
+        Ok(Some(message))
     }
 }
 
 /// Reads a body that holds a single request, and returns the encoded message.
 pub(crate) async fn single(request: Request<Messages>) -> Result<Request<Bytes>, Status> {
-    let (metadata, extensions, Messages { body, bytes_max }) = request.into_parts();
-    let mut messages = Streaming::new_request(Undecoded, body, None, Some(bytes_max));
-    let Some(message) = messages.message().await? else {
+    let (metadata, extensions, Messages { mut encoded, bounds, permit }) = request.into_parts();
+    let Some(message) = encoded.message().await? else {
         return Err(Status::internal("Missing request message."));
     };
 
     // A unary body has already been truncated after its first message. The error matches grpc-go.
-    if messages.message().await?.is_some() {
+    if encoded.message().await?.is_some() {
         return Err(Status::internal(
             "cardinality violation: received multiple request messages for \
              non-client-streaming RPC",
         ));
     }
+
+    bounds.admit(&message, &permit).await?;
     Ok(Request::from_parts(metadata, extensions, message))
 }
 

@@ -1,5 +1,6 @@
 //! Handlers for the Lease service.
 
+use crate::api::decoder::Requests;
 use crate::api::handler::{Responses, StreamCall, UnaryCall};
 use crate::api::interceptor::{Interceptor, credentials, split};
 use crate::api::rpc::Method;
@@ -18,7 +19,6 @@ use prost::Message;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use tonic::{Request, Status};
-use wire_tonic::Streaming;
 
 /// The maximum number of concurrent keep-alives per stream.
 const ALIVES_UNDER_WAY: Threshold = Threshold::new("lease/alives-under-way", 256, 1);
@@ -56,7 +56,7 @@ pub(super) async fn list(
 /// Renews a lease for each request on the stream, processing several concurrently.
 pub(super) async fn keep_alive(
     call: StreamCall<'_, LeaseKeepAliveRequest>,
-    request: Request<Streaming<LeaseKeepAliveRequest>>,
+    request: Request<Requests<LeaseKeepAliveRequest>>,
 ) -> Result<Responses<LeaseKeepAliveResponse>, Status> {
     let credentials = credentials(&request);
     let origin = Origin::of(&request);
@@ -100,7 +100,7 @@ pub(super) async fn keep_alive(
 
 /// Yields the stream's requests until the member stops serving, then ends with an error.
 fn until_closing(
-    requests: Streaming<LeaseKeepAliveRequest>,
+    requests: Requests<LeaseKeepAliveRequest>,
     lifecycle: Arc<Lifecycle>,
 ) -> impl Stream<Item = Result<LeaseKeepAliveRequest, Status>> {
     let closing = Box::pin(async move { lifecycle.closing().await });

@@ -5,6 +5,7 @@
 //! serves these RPCs through `http/`.
 
 mod auth;
+pub(crate) mod bounds;
 mod cluster;
 mod declare;
 pub(crate) mod decoder;

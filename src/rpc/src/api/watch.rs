@@ -1,5 +1,6 @@
 //! The handler for the Watch service's bidirectional stream.
 
+use crate::api::decoder::Requests;
 use crate::api::handler::{Responses, StreamCall};
 use crate::api::interceptor::{Interceptor, credentials, split};
 use crate::api::rpc::Method;
@@ -21,7 +22,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tonic::{Request, Status};
-use wire_tonic::Streaming;
 
 /// The number of in-memory copies of a watcher's key and range end.
 const KEY_COPIES: usize = 2;
@@ -33,7 +33,7 @@ const RESPONSES_IN_TURN: Threshold = Threshold::new("watch/responses-in-turn", 6
 /// Opens a stream on which a client creates and cancels watchers, and receives their events.
 pub(super) async fn watch(
     call: StreamCall<'_, WatchCreateRequest>,
-    request: Request<Streaming<WatchRequest>>,
+    request: Request<Requests<WatchRequest>>,
 ) -> Result<Responses<WatchResponse>, Status> {
     let service = &call.api.watch;
     let credentials = credentials(&request);
@@ -88,7 +88,7 @@ struct WatchStream {
     /// The memory charged to this stream for events still queued in the watch hub.
     buffered_bytes: usize,
     /// `None` once the client has closed its sending side.
-    requests: Option<Streaming<WatchRequest>>,
+    requests: Option<Requests<WatchRequest>>,
     method: Method,
     subject: fn(&WatchCreateRequest) -> Subject,
     /// Counts the streams whose requests could not be read.

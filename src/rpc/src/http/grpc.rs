@@ -1,5 +1,6 @@
 //! Dispatches gRPC requests to their handlers, and rewrites some tonic errors to match etcd's.
 
+use crate::api::bounds::Bounds;
 use crate::api::decoder::{self, Messages};
 use crate::api::handler::{Api, Handler};
 use crate::api::interceptor::permit;
@@ -7,7 +8,7 @@ use crate::api::max_message_bytes;
 use crate::api::metadata::Metadata;
 use crate::api::rpc::{Method, Rpc};
 use crate::api::table::{HANDLERS, RPCS};
-use crate::http::request_body::{self, Bounds};
+use crate::http::request_body;
 use crate::http::resumed::resumed;
 use detcd_proto::{Error, to_status};
 use detcd_server::Handle;
@@ -27,7 +28,8 @@ const TOO_DEEP: &str = "recursion limit reached";
 pub struct Services {
     pub(crate) api: Api,
     routes: Vec<Route>,
-    pub(crate) bounds: Bounds,
+    /// The maximum size of a request message.
+    pub(crate) bytes_max: usize,
 }
 
 /// An RPC that this server offers.
@@ -35,22 +37,20 @@ pub(crate) struct Route {
     rpc: &'static Rpc,
     pub(crate) method: Method,
     pub(crate) handler: Handler,
+    pub(crate) bounds: Bounds,
 }
 
 impl Services {
     /// Creates the server's services, recording requests in `audit` if given.
     pub fn new(handle: &Handle, audit: Option<Arc<Audit>>) -> Services {
         let bytes_max = max_message_bytes(handle);
-        // Twice the validation limit, so that a moderately oversized transaction is still decoded
-        // and rejected by validation.
-        let operations_max = handle.settings.flags.max_txn_ops.max(128).saturating_mul(8);
-
         let api = Api::new(handle, audit);
         let mut routes = Vec::new();
         for (rpc, &handler) in RPCS.iter().zip(HANDLERS) {
-            routes.push(Route { rpc, method: api.interceptor.method(rpc), handler });
+            let bounds = Bounds::new(rpc.path, bytes_max, handle.settings.flags.max_txn_ops);
+            routes.push(Route { rpc, method: api.interceptor.method(rpc), handler, bounds });
         }
-        Services { api, routes, bounds: Bounds { bytes_max, operations_max } }
+        Services { api, routes, bytes_max }
     }
 
     /// Looks up `/package.Service/Method`. The most frequent RPCs come first in the table.
@@ -75,11 +75,11 @@ pub async fn respond(services: &Services, request: Request<Body>) -> Response<Bo
 
 /// Reads a request, and returns the body of its response.
 async fn serve(services: &Services, route: &Route, request: Request<Body>) -> Result<Body, Status> {
-    let Services { api, bounds, .. } = services;
+    let Services { api, bytes_max, .. } = services;
     let permit = permit(request.extensions());
-    let request = tonic::Request::from_http(request).map(|body| Messages {
-        body: request_body::admitted(body, route.rpc.path, permit.clone(), *bounds),
-        bytes_max: bounds.bytes_max,
+    let request = tonic::Request::from_http(request).map(|body| {
+        let body = request_body::admitted(body, route.rpc.path, permit.clone(), *bytes_max);
+        Messages::new(body, route.bounds, permit.clone())
     });
 
     match route.handler {

@@ -3,20 +3,23 @@
 //! tonic could do this, but in a single step and before admission control has reserved memory for
 //! the result. Instead, we first check the uncompressed length in the gzip trailer (RFC 1952). Once
 //! `request_body` has reserved that much memory, the message is decompressed incrementally,
-//! yielding to other tasks between steps.
+//! yielding to other tasks between steps. A fair queue limits how many messages are decompressed
+//! concurrently, because two kilobytes of input can expand to two megabytes.
 
 use crate::api::framing::{self, PREFIX_BYTES};
-use crate::http::request_body::{self, Bounds};
+use crate::http::request_body;
 use bytes::{Buf, Bytes, BytesMut};
 use detcd_env::Threshold;
 use detcd_env::yield_now;
-use detcd_server::admission::Permit;
+use detcd_proto::{Error, to_status};
+use detcd_server::admission::{Permit, Work};
 use flate2::write::GzDecoder;
 use futures::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::Request;
 use hyper::body::Frame;
 use std::io::{self, Write};
+use tokio::sync::oneshot;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -25,14 +28,14 @@ const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 /// The number of compressed bytes to decode between yields. flate2 limits their output to 32 KiB.
 const STEP_BYTES: Threshold = Threshold::new("gzip/step-bytes", 1 << 10, 16);
 
-/// Wraps a request to decompress its body. `bounds` applies both before and after decompression.
+/// Wraps a request to decompress its body. `bytes_max` applies before and after decompression.
 ///
 /// # Errors
 /// Fails if the encoding is unknown. All error messages match grpc-go's.
 pub(crate) fn expanded(
     mut request: Request<Body>,
     permit: &Permit,
-    bounds: Bounds,
+    bytes_max: usize,
 ) -> Result<Request<Body>, Status> {
     let Some(encoding) = request.headers_mut().remove(HEADER) else { return Ok(request) };
     match encoding.as_bytes() {
@@ -40,12 +43,13 @@ pub(crate) fn expanded(
         b"gzip" => Ok(request.map(|body| {
             // Reserve memory for the compressed bytes. The empty path turns off the checks for
             // specific RPCs, which apply after decompression.
-            let body = request_body::admitted(body, "", permit.clone(), bounds);
+            let body = request_body::admitted(body, "", permit.clone(), bytes_max);
             let messages = Messages {
                 body,
                 input: BytesMut::new(),
-                bytes_max: bounds.bytes_max,
-                expanding: None,
+                bytes_max,
+                permit: permit.clone(),
+                announced: None,
             };
             Body::new(StreamBody::new(stream::try_unfold(messages, Messages::next)))
         })),
@@ -61,19 +65,17 @@ struct Messages {
     body: Body,
     input: BytesMut,
     bytes_max: usize,
-    expanding: Option<Box<Expanding>>,
+    permit: Permit,
+    /// A compressed message whose prefix has been passed on, and its uncompressed length.
+    announced: Option<(Bytes, usize)>,
 }
 
 impl Messages {
     /// The next frame of the decompressed body, for `stream::try_unfold`.
     async fn next(mut self) -> Result<Option<(Frame<Bytes>, Messages)>, Status> {
         loop {
-            if let Some(expanding) = &mut self.expanding {
-                yield_now().await;
-                let output = expanding.step().map_err(corrupt)?;
-                if expanding.missing == 0 {
-                    self.expanding = None;
-                }
+            if let Some((input, length)) = self.announced.take() {
+                let output = decompress_in_turn(input, length, &self.permit).await?;
                 return Ok(Some((Frame::data(output), self)));
             }
 
@@ -82,8 +84,19 @@ impl Messages {
                 if !is_compressed {
                     return Ok(Some((Frame::data(message), self)));
                 }
-                self.expanding = Some(Box::new(Expanding::new(message, self.bytes_max)?));
-                continue;
+
+                let input = message.slice(PREFIX_BYTES..);
+                let length = declared_length(&input, self.bytes_max)?;
+                if length == 0 {
+                    // The prefix completes an empty message, so verify the checksum first.
+                    decompress_in_turn(input, length, &self.permit).await?;
+                } else {
+                    self.announced = Some((input, length));
+                }
+
+                // The reader reserves memory for the message when it sees the prefix.
+                let prefix = framing::prefix(length).expect("the length was read from four bytes");
+                return Ok(Some((Frame::data(Bytes::copy_from_slice(&prefix)), self)));
             }
 
             // No complete message is buffered, so keep reading.
@@ -112,59 +125,55 @@ impl Messages {
     }
 }
 
-/// A message that is being decompressed.
-struct Expanding {
-    input: Bytes,
-    decoder: GzDecoder<Vec<u8>>,
-    /// The number of decompressed bytes still to be returned, including the gRPC prefix.
-    missing: usize,
+/// Returns the uncompressed length from the gzip trailer. Fails if it exceeds `bytes_max`.
+fn declared_length(input: &[u8], bytes_max: usize) -> Result<usize, Status> {
+    let length = match input.last_chunk() {
+        Some(end) if input.starts_with(GZIP_MAGIC) => u32::from_le_bytes(*end) as usize,
+        _ => return Err(corrupt(io::Error::other("gzip: invalid header"))),
+    };
+    if length > bytes_max {
+        let text = "grpc: received message after decompression larger than max";
+        return Err(Status::resource_exhausted(format!("{text} {bytes_max}")));
+    }
+    Ok(length)
 }
 
-impl Expanding {
-    /// Starts decompressing a prefixed gRPC message. Fails if the uncompressed length, which gzip
-    /// stores in its last four bytes, exceeds `bytes_max`.
-    fn new(mut input: Bytes, bytes_max: usize) -> Result<Expanding, Status> {
-        input.advance(PREFIX_BYTES);
-        let length = match input.last_chunk() {
-            Some(end) if input.starts_with(GZIP_MAGIC) => u32::from_le_bytes(*end) as usize,
-            _ => return Err(corrupt(io::Error::other("gzip: invalid header"))),
+/// Waits in the fair queue, then decompresses a message. A separate task holds the turn, because a
+/// stream whose client reads no responses is not polled and would block the queue.
+async fn decompress_in_turn(input: Bytes, length: usize, permit: &Permit) -> Result<Bytes, Status> {
+    permit.await_server();
+    let mut turn = permit.queue(Work::Decompress, 1);
+    let (mut done, result) = oneshot::channel();
+
+    tokio::spawn(async move {
+        let work = async {
+            turn.begun().await;
+            decompress(input, length).await
         };
-        if length > bytes_max {
-            let text = "grpc: received message after decompression larger than max";
-            return Err(Status::resource_exhausted(format!("{text} {bytes_max}")));
-        }
+        let output = tokio::select! {
+            biased;
+            () = done.closed() => return,
+            output = work => output,
+        };
+        let _caller_is_gone = done.send(output);
+    });
+    result.await.map_err(|_| to_status(Error::Stopped))?.map_err(corrupt)
+}
 
-        // The output begins with the gRPC prefix of the decompressed message.
-        let prefix = framing::prefix(length).expect("the length was read from four bytes");
-        let decoder = GzDecoder::new(prefix.to_vec());
-        Ok(Expanding { input, decoder, missing: PREFIX_BYTES + length })
-    }
-
-    /// Decompresses up to `STEP_BYTES` of input. Returns the output, which may be empty.
-    fn step(&mut self) -> io::Result<Bytes> {
-        let taken = self.decoder.write(&self.input[..self.input.len().min(STEP_BYTES.get())])?;
-        self.input.advance(taken);
-        let is_last = taken == 0 || self.input.is_empty();
-        if is_last {
-            self.decoder.try_finish()?;
-        }
-
-        // The output must have the declared length, and use up the input.
-        let output = self.decoder.get_mut();
-        let is_whole = output.len() == self.missing;
-        let ends_early = is_last && !(is_whole && self.input.is_empty());
-        if output.len() > self.missing || ends_early {
+/// Decompresses a message in steps. Fails unless all of `input` expands to exactly `length` bytes.
+async fn decompress(mut input: Bytes, length: usize) -> io::Result<Bytes> {
+    let mut decoder = GzDecoder::new(Vec::with_capacity(length));
+    while !input.is_empty() {
+        yield_now().await;
+        let taken = decoder.write(&input[..input.len().min(STEP_BYTES.get())])?;
+        if taken == 0 || decoder.get_ref().len() > length {
             return Err(io::Error::other("gzip: invalid checksum"));
         }
-
-        // Withhold the last bytes until the checksum is verified, so that a corrupt request never
-        // reaches its handler.
-        if is_whole && !is_last {
-            return Ok(Bytes::new());
-        }
-        self.missing -= output.len();
-        Ok(std::mem::take(output).into())
+        input.advance(taken);
     }
+
+    // This verifies the checksum and the length in the trailer.
+    Ok(decoder.finish()?.into())
 }
 
 fn corrupt(error: io::Error) -> Status {
@@ -197,8 +206,7 @@ mod tests {
         let frames: Vec<_> = body.chunks(frame_bytes).map(frame).collect();
         let body = Body::new(StreamBody::new(stream::iter(frames)));
         let request = Request::builder().header(HEADER, "gzip").body(body).unwrap();
-        let bounds = Bounds { bytes_max: BYTES_MAX, operations_max: 0 };
-        let request = expanded(request, &Permit::default(), bounds).unwrap();
+        let request = expanded(request, &Permit::default(), BYTES_MAX).unwrap();
         let mut body = request.into_body();
         let mut output = Vec::new();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

@@ -262,13 +262,13 @@ impl HttpListener {
         // Boxing the other branches keeps the future small for gRPC requests.
         let response = match &self.role {
             Role::Clients(services, _) if is_call => {
-                match gzip::expanded(request, &permit, services.bounds) {
+                match gzip::expanded(request, &permit, services.bytes_max) {
                     Ok(request) => grpc::respond(services, request).await,
                     Err(refusal) => refusal.into_http(),
                 }
             }
             Role::Peers(service) if is_call => {
-                let mut request = request.map(|body| Body::new(PeerCallBody::new(body, permit)));
+                let mut request = PeerCallBody::wrap(request, permit);
                 if let Some(audit) = &self.options.audit {
                     request.extensions_mut().insert(audit.clone());
                 }

@@ -5,15 +5,14 @@
 //! costs more than the read or write itself. Any unusual request falls back to the general path, so
 //! that is the only place that decides what is malformed.
 
+use crate::api::bounds::Bounds;
 use crate::api::framing::{self, PREFIX_BYTES};
 use crate::api::handler::Handler;
 use crate::api::metadata::Metadata;
 use crate::http::grpc::{self, Route, Services};
 use crate::http::gzip;
-use crate::http::request_body::operations;
 use crate::http::resumed::resumed;
 use bytes::Bytes;
-use detcd_env::Threshold;
 use detcd_net::http2::{Call, Head};
 use detcd_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest, TxnRequest};
 use detcd_proto::unary::Unary;
@@ -25,11 +24,6 @@ use hyper::http::Extensions;
 use tonic::Status;
 use tonic::body::Body;
 
-/// The fast path's request size limit. Any configured limit is higher, so it needs no check here.
-const REQUEST_BYTES_MAX: Threshold = Threshold::new("unary/request-bytes-max", 16 << 10, 16);
-/// The maximum number of transaction operations on the fast path. More would exceed the memory
-/// charged for the request.
-const OPERATIONS_MAX: Threshold = Threshold::new("unary/operations-max", 128, 1);
 /// `:status: 200` and `content-type: application/grpc`, in HPACK.
 const HEADERS: &[u8] = b"\x88\x0f\x10\x10application/grpc";
 /// `grpc-status: 0`, in HPACK.
@@ -63,12 +57,12 @@ pub(crate) async fn respond(
         return Rest::Request(Body::new(call.body()));
     }
 
-    let Some(Route { method, handler: Handler::Unary(decode), .. }) = services.route(head.path())
+    let Some(Route { method, handler: Handler::Unary(decode), bounds, .. }) =
+        services.route(head.path())
     else {
         unreachable!("fast-path RPCs are always registered");
     };
-    let is_txn = head.path() == TxnRequest::PATH.as_bytes();
-    let request = match first_message(call.body(), is_txn, *decode).await {
+    let request = match first_message(call.body(), bounds, *decode).await {
         Ok(request) => request,
         Err(body) => return Rest::Request(body),
     };
@@ -95,13 +89,13 @@ pub(crate) async fn respond(
 /// frame.
 async fn first_message<T>(
     mut body: impl HttpBody<Data = Bytes, Error = Status> + Unpin + Send + 'static,
-    is_txn: bool,
+    bounds: &Bounds,
     decode: fn(Bytes) -> Result<T, Status>,
 ) -> Result<T, Body> {
     // Errors can be ignored here, because the body returns them again when tonic resumes reading.
     let first = body.frame().await.and_then(|frame| frame.ok()?.into_data().ok());
     if let Some(data) = &first
-        && is_one_short_message(data, is_txn)
+        && is_one_light_message(data, bounds)
         && let Ok(message) = decode(data.slice(PREFIX_BYTES..))
     {
         return Ok(message);
@@ -109,12 +103,10 @@ async fn first_message<T>(
     Err(resumed([first.map(|data| Ok(Frame::data(data))), None], Body::new(body)))
 }
 
-/// Whether a frame is one uncompressed message within the limits above.
-fn is_one_short_message(data: &[u8], is_txn: bool) -> bool {
+/// Whether a frame is one uncompressed message that may be decoded without queuing.
+fn is_one_light_message(data: &[u8], bounds: &Bounds) -> bool {
     let Some((prefix, message)) = data.split_first_chunk() else { return false };
-    message.len() <= REQUEST_BYTES_MAX.get()
-        && framing::prefix(message.len()) == Some(*prefix)
-        && (!is_txn || operations(message) <= OPERATIONS_MAX.get())
+    framing::prefix(message.len()) == Some(*prefix) && bounds.is_light(message)
 }
 
 #[cfg(test)]
@@ -129,7 +121,8 @@ mod tests {
 
     async fn put(frames: &'static [&'static [u8]]) -> Result<PutRequest, Body> {
         let frames = frames.iter().map(|data| Ok(Frame::data(Bytes::from(*data))));
-        first_message(StreamBody::new(stream::iter(frames)), false, detcd_proto::decode).await
+        let bounds = Bounds::new(PutRequest::PATH, 1 << 20, 128);
+        first_message(StreamBody::new(stream::iter(frames)), &bounds, detcd_proto::decode).await
     }
 
     #[tokio::test]

@@ -59,7 +59,7 @@ pub struct Admission {
 
 struct AdmissionState {
     budget: Budget,
-    turns: [Turns; 6],
+    turns: [Turns; 8],
     /// The theoretical arrival time of each rate-limited user's next request, had all its requests
     /// arrived at exactly the permitted rate (the generic cell rate algorithm).
     due: BTreeMap<Arc<str>, Mono>,

@@ -472,8 +472,8 @@ impl Permit {
 // --- fair queuing ---
 
 impl Permit {
-    /// Enters the fair queue for this kind of work. `cost` is in bytes for a write, and otherwise
-    /// 1. The work may begin when `Turn::begun` completes.
+    /// Enters the fair queue for this kind of work. [`Work`] gives the unit of `cost`.
+    /// The work may begin when `Turn::begun` completes.
     pub fn queue(&self, work: Work, cost: usize) -> Turn {
         let mut turn = Turn { permit: self.clone(), work, ticket: None, woken: None };
         self.with(|state, slot| {
@@ -484,9 +484,11 @@ impl Permit {
             }
 
             let (ticket, pending_start) = state.turns[work as usize].enter(flow.clone(), cost);
-            // Count a wait as a delay in the metrics, except for `Input` and `Events`: busy
-            // connections and watch streams queue for those routinely, to share the CPU.
-            if pending_start.is_some() && !matches!(work, Work::Input | Work::Events) {
+            // Count a wait as a delay in the metrics, except in the queues that busy clients enter
+            // routinely to share the CPU.
+            let is_routine =
+                matches!(work, Work::Input | Work::Events | Work::Decompress | Work::Decode);
+            if pending_start.is_some() && !is_routine {
                 state.budget.record(&flow.client, Action::Delayed);
             }
             turn.ticket = Some(ticket);
@@ -499,11 +501,16 @@ impl Permit {
     /// separate task does this, because a stream whose client reads nothing is not polled, and
     /// would never leave the queue.
     pub fn pace(&self, work: Work) -> BoxFuture<'static, ()> {
+        self.pace_with_cost(work, 1)
+    }
+
+    /// Like `pace`, for work whose cost varies.
+    pub fn pace_with_cost(&self, work: Work, cost: usize) -> BoxFuture<'static, ()> {
         if self.is_internal() {
             return Box::pin(detcd_env::yield_now());
         }
 
-        let mut turn = self.queue(work, 1);
+        let mut turn = self.queue(work, cost);
         let task = tokio::spawn(async move {
             turn.begun().await;
             detcd_env::yield_now().await;

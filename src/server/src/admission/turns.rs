@@ -20,6 +20,8 @@ pub(crate) const WRITE_COST_MIN: usize = 1 << 10;
 /// The maximum total size of in-flight writes. A higher limit would only make light writers wait
 /// longer behind heavy writers.
 const WRITE_BYTES_MAX: Threshold = Threshold::new("turns/write-bytes-max", 8 << 20, 2 << 10);
+/// The total size of the large requests that may be decoded before other tasks run again.
+const DECODE_BYTES_MAX: Threshold = Threshold::new("turns/decode-bytes-max", 1 << 20, 64);
 /// The maximum number of concurrent lease renewals.
 const RENEWALS_MAX: Threshold = Threshold::new("turns/renewals-max", 1 << 16, 1);
 /// The number of turns for which adaptive LIFO stays active after a login is canceled. The last
@@ -27,10 +29,10 @@ const RENEWALS_MAX: Threshold = Threshold::new("turns/renewals-max", 1 << 16, 1)
 /// logins.
 const SERIES_TURNS: u32 = 16;
 
-/// A kind of work with its own queue.
+/// A kind of work with its own queue. An item costs 1 unless noted otherwise.
 #[derive(Clone, Copy, Debug)]
 pub enum Work {
-    /// A write, from its proposal until it is applied. Its cost is in bytes; other work costs 1.
+    /// A write, from its proposal until it is applied. Its cost is in bytes.
     Write,
     /// A read that spans more than one chunk of keys, or the encoding of a large response.
     Read,
@@ -43,6 +45,10 @@ pub enum Work {
     Input,
     /// Sending the next few responses of a watch stream.
     Events,
+    /// Decompressing a request message.
+    Decompress,
+    /// Decoding and dispatching a large request message. Its cost is in bytes.
+    Decode,
 }
 
 /// A queue position. It belongs to a client, whose work items may swap positions.
@@ -109,7 +115,7 @@ pub(super) struct Turns {
 
 impl Turns {
     /// Creates one queue for each kind of `Work`, in the order of its variants.
-    pub(super) fn all(limits: &Limits) -> [Turns; 6] {
+    pub(super) fn all(limits: &Limits) -> [Turns; 8] {
         // Reserve part of the pending table for the member's internal requests.
         let pending = limits.max_pending_bytes.min(limits.max_pending_requests * WRITE_COST_MIN);
         let writes = WRITE_BYTES_MAX.get().min(limits.memory().queue_bytes()).min(pending / 2);
@@ -117,8 +123,9 @@ impl Turns {
         let renewals = RENEWALS_MAX.get();
         let tasks = 4 * limits.cores;
 
-        let mut all = [writes, tasks, logins, renewals, tasks, tasks]
-            .map(|capacity| Turns { capacity, ..Turns::default() });
+        let mut all =
+            [writes, tasks, logins, renewals, tasks, tasks, tasks, DECODE_BYTES_MAX.get()]
+                .map(|capacity| Turns { capacity, ..Turns::default() });
         all[Work::Login as usize].may_reorder = true;
         all
     }

@@ -1,8 +1,8 @@
 //! Converts messages between the protobuf JSON mapping and gRPC frames.
 
+use crate::api::bounds::{Bounds, hold};
 use crate::api::framing::{self, PREFIX_BYTES};
 use crate::http::deadline;
-use crate::http::request_body::{Bounds, hold};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use detcd_env::Threshold;
 use detcd_proto::{Error, to_status};
@@ -21,9 +21,6 @@ use tonic::{Code, Status};
 /// Larger messages are converted on a separate thread. A million keys take seconds, during which
 /// the current thread must keep sending heartbeats.
 const INLINE_BYTES_MAX: Threshold = Threshold::new("messages/here-bytes-max", 64 << 10, 16);
-
-/// The number of JSON values that a request may have for each allowed transaction operation.
-const VALUES_PER_OPERATION: usize = 16;
 
 /// Converts large messages one at a time, because a conversion uses about 30 times the message size
 /// in memory.
@@ -177,9 +174,7 @@ pub(crate) struct Values<B> {
     objects: Objects,
     /// The maximum length of one object.
     bytes_max: usize,
-    /// The maximum number of JSON values in one object. Each takes hundreds of bytes while it is
-    /// converted.
-    values_max: usize,
+    bounds: Bounds,
     permit: Permit,
 }
 
@@ -190,22 +185,15 @@ where
 {
     /// Reads JSON objects from `body`. Each may be up to `bytes_max` bytes long.
     pub(crate) fn new(body: B, bytes_max: usize, bounds: Bounds, permit: Permit) -> Values<B> {
-        let values_max = bounds.operations_max.saturating_mul(VALUES_PER_OPERATION);
-        Values {
-            body,
-            has_ended: false,
-            objects: Objects::default(),
-            bytes_max,
-            values_max,
-            permit,
-        }
+        Values { body, has_ended: false, objects: Objects::default(), bytes_max, bounds, permit }
     }
 
     /// The next object; `None` at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(value) = self.objects.next()? {
-                return self.check_value_count(value).map(Some);
+                self.bounds.admit_json(&value, &self.permit).await?;
+                return Ok(Some(value));
             }
             if self.read().await? {
                 continue;
@@ -228,14 +216,8 @@ where
     pub(crate) async fn rest(&mut self) -> Result<Bytes, Status> {
         while self.read().await? {}
         let text = std::mem::take(&mut self.objects.text).freeze();
-        self.check_value_count(text)
-    }
-
-    /// Returns `text`, or fails if it may contain more than `values_max` JSON values.
-    fn check_value_count(&self, text: Bytes) -> Result<Bytes, Status> {
-        // Each JSON value comes after a comma or an opening bracket, so this is an upper bound.
-        let values = text.iter().filter(|byte| matches!(byte, b',' | b'{' | b'[')).count();
-        if values > self.values_max { Err(to_status(Error::TooManyOps)) } else { Ok(text) }
+        self.bounds.admit_json(&text, &self.permit).await?;
+        Ok(text)
     }
 
     /// Buffers the next frame of the body, after reserving memory for it. Returns false at the end

@@ -114,8 +114,7 @@ impl Gateway {
         }
 
         let (head, body) = request.into_parts();
-        let values = Values::new(body, self.bytes_max, services.bounds, permit(&head.extensions));
-        let responded = self.call(services, method, &head, values).await;
+        let responded = self.call(services, method, &head, body).await;
         Ok(responded.unwrap_or_else(|status| refusal_of(&status)))
     }
 
@@ -125,7 +124,7 @@ impl Gateway {
         services: &Services,
         method: &MethodDescriptor,
         head: &Parts,
-        mut values: Values<Body>,
+        body: Body,
     ) -> Result<Response<Body>, Status> {
         let timeout = head.headers.get(deadline::HEADER).map_or(&[][..], HeaderValue::as_bytes);
         let expires_at =
@@ -137,6 +136,9 @@ impl Gateway {
         let input = Codec { message: method.input(), translator: self.translator.clone() };
         let output = Codec { message: method.output(), translator: self.translator.clone() };
         let permit = permit(&head.extensions);
+        let address = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        let route = services.route(address.as_bytes()).expect("gateway RPC should have a route");
+        let mut values = Values::new(body, self.bytes_max, route.bounds, permit.clone());
         let body = if method.is_client_streaming() {
             let first = input.to_frame(values.next().await?.unwrap_or_default()).await?;
             Body::new(StreamBody::new(stream::unfold(
@@ -154,7 +156,6 @@ impl Gateway {
         }
 
         let mut request = Request::new(body);
-        let address = format!("/{}/{}", method.parent_service().full_name(), method.name());
         *request.uri_mut() = address.parse().expect("RPC path should be a valid URI");
         *request.method_mut() = Method::POST;
         *request.headers_mut() = metadata(&head.headers);
