@@ -76,6 +76,7 @@ fn single_trials() -> Vec<Trial> {
         trial("clients::etcdctl", clients::etcdctl::run),
         trial("clients::go", clients::libraries::go),
         trial("clients::python", clients::libraries::python),
+        trial_without_tools("differential::headers", differential::headers),
         trial("differential::requests", differential::requests_and_watches),
         trial_without_tools("differential::twice", differential::twice),
         trial("differential::users", differential::users),

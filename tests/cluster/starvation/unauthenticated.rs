@@ -192,7 +192,7 @@ async fn forged_signatures_are_checked_a_few_at_a_time() {
     let mut stream = http2(&target.url, false).await;
     stream.write_all(&frames).await.unwrap();
     let refusal = until(&mut stream, HEADERS).await.unwrap();
-    assert!(String::from_utf8_lossy(&refusal).contains("invalid%20auth%20token"));
+    assert!(String::from_utf8_lossy(&refusal).contains("invalid auth token"));
 
     // `send` discards all responses that precede its ping acknowledgment.
     let mut stream = send(stream, &[]).await;

@@ -7,6 +7,7 @@
 
 mod calls;
 mod generate;
+mod headers;
 mod requests;
 mod server;
 mod twice;
@@ -31,6 +32,15 @@ pub(crate) fn requests_and_watches() -> Result<()> {
         let watch_rounds = settings::value("DETCD_WATCH_ROUNDS", 5);
         no_faults(requests::compare(seed, &mut servers).await)?;
         no_faults(watches::compare(seed, watch_rounds, &mut servers).await)
+    })
+}
+
+/// Compares the raw headers and trailers of successful and failing requests.
+pub(crate) fn headers() -> Result<()> {
+    block_on(async {
+        let etcd = Server::start(&settings::tool("DETCD_ETCD")?).await?;
+        let detcd = Server::start(&settings::server()).await?;
+        no_faults(headers::compare(&Servers { etcd, detcd }).await?)
     })
 }
 

@@ -1,6 +1,7 @@
 //! A single request on a connection: reading its body and writing its response.
 
 use super::frame::Code;
+use super::grpc_message::minimally_escaped;
 use super::hpack;
 use super::session::{Session, lock};
 use bytes::Bytes;
@@ -128,7 +129,15 @@ fn encode_head(head: &Parts) -> Vec<u8> {
 
 fn encode(mut block: Vec<u8>, headers: &HeaderMap) -> Vec<u8> {
     for (name, value) in headers {
-        hpack::encode(&mut block, name.as_str(), value.as_bytes());
+        if name != Status::GRPC_MESSAGE {
+            hpack::encode(&mut block, name.as_str(), value.as_bytes());
+        }
+
+        // As in etcd, the message follows the status even if it is empty.
+        if name == Status::GRPC_STATUS {
+            let message = headers.get(Status::GRPC_MESSAGE).map_or(&[][..], |text| text.as_bytes());
+            hpack::encode(&mut block, "grpc-message", &minimally_escaped(message));
+        }
     }
     block
 }

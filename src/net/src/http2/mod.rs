@@ -28,6 +28,7 @@
 pub(crate) mod call;
 pub(crate) mod driver;
 pub(crate) mod frame;
+mod grpc_message;
 pub(crate) mod head;
 mod hpack;
 mod huffman;

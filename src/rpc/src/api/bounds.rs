@@ -102,6 +102,12 @@ pub(crate) async fn hold(permit: &Permit, bytes: usize) -> Result<(), Status> {
     })
 }
 
+/// Returns grpc-go's error for a message of `bytes` that exceeds `bytes_max`.
+pub(crate) fn too_long(bytes: usize, bytes_max: usize) -> Status {
+    let text = format!("grpc: received message larger than max ({bytes} vs. {bytes_max})");
+    Status::resource_exhausted(text)
+}
+
 async fn wait_to_decode(message: &[u8], permit: &Permit) {
     permit.await_server();
     permit.pace_with_cost(Work::Decode, message.len().max(COST_BYTES_MIN.get())).await;

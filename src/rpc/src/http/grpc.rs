@@ -133,20 +133,8 @@ fn reworded(path: &str, status: &Status) -> Option<Status> {
         Code::Internal if path.ends_with("/Txn") && status.message().ends_with(TOO_DEEP) => {
             Some(to_status(Error::TooManyOps))
         }
-        Code::OutOfRange => {
-            let (found, limit) = too_long(status.message())?;
-            let text = format!("grpc: received message larger than max ({found} vs. {limit})");
-            Some(Status::new(Code::ResourceExhausted, text))
-        }
         _ => None,
     }
-}
-
-/// Extracts the size and the limit from tonic's error for an oversized message.
-fn too_long(message: &str) -> Option<(u64, u64)> {
-    let numbers = message.strip_prefix("Error, decoded message length too large: found ")?;
-    let (found, limit) = numbers.split_once(" bytes, the limit is: ")?;
-    Some((found.parse().ok()?, limit.strip_suffix(" bytes")?.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -154,20 +142,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn routing_and_size_errors_match_etcd() {
+    fn routing_errors_match_etcd() {
         let path = "/etcdserverpb.KV/Nonsense";
         let unknown = unknown(path, true);
         assert_eq!(unknown.message(), "unknown method Nonsense for service etcdserverpb.KV");
         let absent = Status::new(Code::Unimplemented, "MemberAdd is not there yet");
         assert!(reworded(path, &absent).is_none());
-        let long = "Error, decoded message length too large: found 2621452 bytes, \
-                    the limit is: 2097152 bytes";
-        let long = reworded(path, &Status::new(Code::OutOfRange, long)).unwrap();
-        assert_eq!(long.code(), Code::ResourceExhausted);
-        let text = "grpc: received message larger than max (2621452 vs. 2097152)";
-        assert_eq!(long.message(), text);
-        let compacted = Status::new(Code::OutOfRange, "etcdserver: mvcc: required revision");
-        assert!(reworded(path, &compacted).is_none());
     }
 
     #[test]

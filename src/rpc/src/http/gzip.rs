@@ -79,7 +79,7 @@ impl Messages {
                 return Ok(Some((Frame::data(output), self)));
             }
 
-            if let Some(message) = self.split_message()? {
+            if let Some(message) = self.split_message() {
                 let is_compressed = message[0] == 1;
                 if !is_compressed {
                     return Ok(Some((Frame::data(message), self)));
@@ -109,19 +109,12 @@ impl Messages {
     }
 
     /// Takes the first message, including its prefix, if it is complete.
-    fn split_message(&mut self) -> Result<Option<Bytes>, Status> {
-        let Some(length) = framing::length(&self.input) else { return Ok(None) };
-        if length > self.bytes_max {
-            let limit = self.bytes_max;
-            let text = format!("grpc: received message larger than max ({length} vs. {limit})");
-            return Err(Status::resource_exhausted(text));
-        }
-
-        let bytes = PREFIX_BYTES + length;
+    fn split_message(&mut self) -> Option<Bytes> {
+        let bytes = PREFIX_BYTES + framing::length(&self.input)?;
         if self.input.len() < bytes {
-            return Ok(None);
+            return None;
         }
-        Ok(Some(self.input.split_to(bytes).freeze()))
+        Some(self.input.split_to(bytes).freeze())
     }
 }
 

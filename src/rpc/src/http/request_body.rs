@@ -1,6 +1,6 @@
 //! Reserves memory for each message of a gRPC request before tonic reads and decodes it.
 
-use crate::api::bounds::{COPIES, hold};
+use crate::api::bounds::{COPIES, hold, too_long};
 use crate::api::framing::Unfinished;
 use crate::api::table;
 use bytes::Bytes;
@@ -12,7 +12,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 /// Wraps the body of a request to `path`, so that `permit` reserves memory for each message before
-/// it is passed on. While it waits for memory, nothing more is read.
+/// it is passed on. While it waits for memory, nothing more is read. A message longer than
+/// `bytes_max` fails the request.
 pub(crate) fn admitted(body: Body, path: &str, permit: Permit, bytes_max: usize) -> Body {
     let request = Request {
         body,
@@ -42,9 +43,12 @@ impl Request {
         self.permit.await_client();
 
         while !rest.is_empty() {
-            // An oversized message needs no reservation, because tonic rejects it.
-            let length = self.message.take(&mut rest).filter(|length| *length <= self.bytes_max);
-            let bytes = length.unwrap_or(0) * COPIES;
+            let length = self.message.take(&mut rest).unwrap_or(0);
+            if length > self.bytes_max {
+                return Err(too_long(length, self.bytes_max));
+            }
+
+            let bytes = length * COPIES;
             if bytes > self.reserved_bytes {
                 self.reserved_bytes = bytes;
                 hold(&self.permit, bytes).await?;

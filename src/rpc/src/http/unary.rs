@@ -26,8 +26,8 @@ use tonic::body::Body;
 
 /// `:status: 200` and `content-type: application/grpc`, in HPACK.
 const HEADERS: &[u8] = b"\x88\x0f\x10\x10application/grpc";
-/// `grpc-status: 0`, in HPACK.
-const TRAILERS: &[u8] = b"\x00\x0bgrpc-status\x010";
+/// `grpc-status: 0` and an empty `grpc-message`, in HPACK.
+const TRAILERS: &[u8] = b"\x00\x0bgrpc-status\x010\x00\x0cgrpc-message\x00";
 
 /// The work that the fast path leaves to its caller.
 pub(crate) enum Rest {

@@ -1,6 +1,6 @@
 //! Converts messages between the protobuf JSON mapping and gRPC frames.
 
-use crate::api::bounds::{Bounds, hold};
+use crate::api::bounds::{Bounds, hold, too_long};
 use crate::api::framing::{self, PREFIX_BYTES};
 use crate::http::deadline;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -236,11 +236,8 @@ where
             self.objects.push(&data);
         }
 
-        let found = self.objects.text.len();
-        let limit = self.bytes_max;
-        if found > limit {
-            let text = format!("grpc: received message larger than max ({found} vs. {limit})");
-            return Err(Status::resource_exhausted(text));
+        if self.objects.text.len() > self.bytes_max {
+            return Err(too_long(self.objects.text.len(), self.bytes_max));
         }
         Ok(true)
     }
