@@ -2,7 +2,7 @@
 
 use detcd_config::url::Url;
 use detcd_env::recorder::NoRecorder;
-use detcd_env::{Env, MemDisk, RealClock, SystemSecrets};
+use detcd_env::{Env, ManualClock, MemDisk, RealClock, SystemSecrets};
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::etcdserverpb::lease_client::LeaseClient;
 use detcd_proto::etcdserverpb::{
@@ -279,6 +279,28 @@ async fn check_long_json_messages(address: &str) {
         assert_eq!(response.status, 429, "{bytes}: {response:?}");
         assert!(response.body.contains(limit), "{bytes}: {response:?}");
     }
+}
+
+#[tokio::test]
+async fn idle_http1_connection_stays_open() {
+    let member = start().await;
+    let clock = ManualClock::new();
+    let mut handle = member.server.handle();
+    handle.clock = Arc::new(clock.clone());
+    let (address, _listening) = listen(HttpListener::clients(&handle, options())).await;
+
+    let mut stream = BufReader::new(TcpStream::connect(&address).await.unwrap());
+    for _ in 0..3 {
+        stream.write_all(b"GET /version HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
+        let mut response = Vec::new();
+        stream.read_until(b'}', &mut response).await.unwrap();
+        assert!(response.starts_with(b"HTTP/1.1 200"), "connection should still be open");
+
+        // A request on another connection gives any expired timer a chance to fire.
+        clock.advance(Duration::from_secs(3600));
+        assert_eq!(ask(&address, "GET", "/version").await.status, 200);
+    }
+    member.stop();
 }
 
 #[tokio::test]

@@ -177,7 +177,7 @@ async fn serve_http1(
         })
     });
 
-    let builder = settings::http1(&client.listener.clock);
+    let builder = settings::http1();
     let mut serving = builder.serve_connection(TokioIo::new(socket), service);
     let ended = tokio::select! {
         biased;

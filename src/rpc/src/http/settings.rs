@@ -1,15 +1,9 @@
 //! HTTP/1 and HTTP/2 settings, and their rationale.
 
 use crate::http::listener::{HttpListener, Role};
-use detcd_env::Clock;
 use detcd_net::http2::{Session, Settings};
-use futures::future::BoxFuture;
-use hyper::rt::{Sleep, Timer};
 use hyper::server::conn::http1;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The HTTP/2 limits for clients. A stream's initial flow-control window fits the longest request
 /// allowed by default, so sending it takes one round trip. The windows grow up to etcd's sizes.
@@ -30,15 +24,14 @@ const MEMBERS: Settings = Settings {
 const MEMBER_PING: Duration = Duration::from_secs(30);
 /// The HTTP/1 buffer size, for request headers and for bodies in either direction.
 const BUFFER_BYTES: usize = 64 << 10;
-/// The timeout for reading HTTP/1 request headers, measured from the end of the previous request.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Configures hyper's HTTP/1 server. All settings are explicit because the defaults may change.
-pub(crate) fn http1(clock: &Arc<dyn Clock>) -> http1::Builder {
+pub(crate) fn http1() -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder
-        .timer(ClockTimer(clock.clone()))
-        .header_read_timeout(HEAD_TIMEOUT)
+        // This timeout would also close idle connections, racing with any client that polls at the
+        // same interval. As with HTTP/2, admission control evicts them when resources run low.
+        .header_read_timeout(None)
         .max_buf_size(BUFFER_BYTES)
         // `curl` and browsers reuse a connection.
         .keep_alive(true)
@@ -79,31 +72,5 @@ pub(crate) fn ping_interval(listener: &HttpListener) -> Duration {
     match listener.role {
         Role::Clients(..) | Role::Probes => listener.options.keepalive_interval,
         Role::Peers(_) => MEMBER_PING,
-    }
-}
-
-/// Implements hyper's timers on the member's clock.
-struct ClockTimer(Arc<dyn Clock>);
-
-/// A sleep for hyper's timers. The mutex only makes it `Sync`, which hyper requires.
-struct ClockSleep(Mutex<BoxFuture<'static, ()>>);
-
-impl Timer for ClockTimer {
-    fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
-        Box::pin(ClockSleep(Mutex::new(self.0.sleep(duration))))
-    }
-
-    fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
-        self.sleep(deadline.saturating_duration_since(self.now()))
-    }
-}
-
-impl Sleep for ClockSleep {}
-
-impl Future for ClockSleep {
-    type Output = ();
-
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        self.get_mut().0.get_mut().expect("mutex is never locked").as_mut().poll(cx)
     }
 }

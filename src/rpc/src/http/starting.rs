@@ -111,7 +111,7 @@ async fn serve_listener(
         let (served, handle) = abortable(async move {
             tokio::select! {
                 biased;
-                () = respond(accepted, page, policy, port, clock) => {}
+                () = respond(accepted, page, policy, port) => {}
                 () = clock.sleep(CONNECTION_TIMEOUT) => {}
             }
         });
@@ -138,13 +138,7 @@ async fn accept(listener: &dyn Listen, clock: &dyn Clock) -> Accepted {
 }
 
 /// Serves one HTTP/1 request, and closes the connection.
-async fn respond(
-    accepted: Accepted,
-    page: &Page<'_>,
-    policy: &HostPolicy,
-    port: Port,
-    clock: &Arc<dyn Clock>,
-) {
+async fn respond(accepted: Accepted, page: &Page<'_>, policy: &HostPolicy, port: Port) {
     // `false`: the TLS handshake prefers HTTP/1, the only version that is served here.
     let Ok(Opened { socket: stream, is_secure, .. }) = (accepted.open)(false).await else { return };
 
@@ -172,7 +166,7 @@ async fn respond(
         })
     });
 
-    let mut builder = settings::http1(clock);
+    let mut builder = settings::http1();
     let served = builder.keep_alive(false).serve_connection(TokioIo::new(stream), service).await;
     if let Err(error) = served {
         tracing::debug!(%error, "closed a connection during startup");
