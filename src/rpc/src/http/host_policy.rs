@@ -31,7 +31,7 @@ impl HostPolicy {
     /// an attacker's site and currently resolve to this server (DNS rebinding, CVE-2018-5702).
     pub(crate) fn refusal<B>(&self, request: &Request<B>) -> Option<String> {
         let host = host(request);
-        if self.hosts.is_empty() || self.hosts.iter().any(|known| known == host) {
+        if self.hosts.is_empty() || self.hosts.iter().any(|known| without_brackets(known) == host) {
             return None;
         }
         Some(format!(
@@ -98,10 +98,15 @@ fn host<B>(request: &Request<B>) -> &str {
     let host = named.or(authority).unwrap_or("");
     match host.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => {
-            host.trim_start_matches('[').trim_end_matches(']')
+            without_brackets(host)
         }
-        _ => host,
+        _ => without_brackets(host),
     }
+}
+
+/// Removes the brackets around an IPv6 address.
+fn without_brackets(host: &str) -> &str {
+    host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host)
 }
 
 #[cfg(test)]
@@ -131,6 +136,17 @@ mod tests {
             assert_eq!(refused(&policy(), host), is_refused, "{host:?}");
             assert!(!refused(&HostPolicy::default(), host));
         }
+    }
+
+    #[test]
+    fn ipv6_address_without_a_port_is_recognized() {
+        let request = Request::builder().header("host", "[::1]").body(()).unwrap();
+        let allowing = |host: &str| HostPolicy::new(&[], &[host.to_string()]);
+
+        assert_eq!(allowing("::1").refusal(&request), None);
+        assert_eq!(allowing("[::1]").refusal(&request), None);
+        assert!(allowing("::2").refusal(&request).is_some());
+        assert_eq!(allowing("::2").refusal_of_name(&request), None);
     }
 
     #[test]
