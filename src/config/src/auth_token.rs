@@ -57,6 +57,10 @@ pub fn parse(text: &str, warnings: &mut Vec<String>) -> Result<AuthToken, AuthTo
     let (kind, options) = text.split_once(',').unwrap_or((text, ""));
     match kind {
         "simple" => return Ok(AuthToken::Simple),
+        "" if text.is_empty() => {
+            warnings.push("--auth-token is empty, so password logins are disabled".to_string());
+            return Ok(AuthToken::Simple);
+        }
         "jwt" => {}
         other => return Err(AuthTokenError::UnknownKind(other.to_string())),
     }
@@ -103,7 +107,7 @@ mod tests {
         };
         let text = "jwt,pub-key=/a.pub,sign-method=RS256,ttl=10m,priv-key=,a=b";
         assert_eq!(parse(text), Ok(AuthToken::Jwt(jwt)));
-        for wrong in ["", "jwt", "jwt,sign-method=RS256,ttl=x", "jwt,sign-method=RS256,a", "x"] {
+        for wrong in [",", "jwt", "jwt,sign-method=RS256,ttl=x", "jwt,sign-method=RS256,a", "x"] {
             parse(wrong).expect_err(wrong);
         }
         assert_eq!(warnings, ["--auth-token: unknown option \"a\""]);

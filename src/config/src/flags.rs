@@ -42,6 +42,16 @@ impl Flag {
     pub fn takes_urls(&self) -> bool {
         self.name.ends_with("-urls")
     }
+
+    /// Whether the flag configures TLS or access control.
+    pub fn affects_security(&self) -> bool {
+        [Topic::Tls, Topic::Access].iter().any(|topic| TOPICS.contains(&(self.name, *topic)))
+    }
+
+    /// Whether the flag is a list that imposes no restriction while it is unset.
+    pub(crate) fn is_allowlist(&self) -> bool {
+        self.name.contains("-cert-allowed-") || self.name == "cipher-suites"
+    }
 }
 
 /// Declares a flag that has an effect.
@@ -434,7 +444,7 @@ flags! {
     pub(crate) cipher_suites: Vec<String> = on(
         "cipher-suites",
         "",
-        "Allowed TLS 1.2 cipher suites, by their Go names. Empty allows all supported suites.",
+        "Allowed TLS 1.2 cipher suites, by their Go names. Defaults to all supported suites.",
     );
     pub(crate) tls_min_version: String =
         on("tls-min-version", "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3.");
@@ -448,14 +458,14 @@ flags! {
     pub(crate) cors: String = on(
         "cors",
         "*",
-        "Origins allowed to make cross-origin (CORS) requests. Empty or * allows all.",
+        "Origins allowed to make cross-origin (CORS) requests. * allows all.",
     );
     pub(crate) host_whitelist: Vec<String> = on(
         "host-whitelist",
         "*",
-        "Host names accepted in HTTP requests without TLS. Empty or * allows all.",
+        "Host names accepted in HTTP requests without TLS. * allows all.",
     );
-    pub(crate) auth_token: String = on(
+    pub auth_token: String = on(
         "auth-token",
         "simple",
         "Authentication token type: 'simple', or 'jwt' with options, as in \
@@ -834,6 +844,7 @@ pub fn example() -> String {
     );
     for flag in FLAGS.iter().filter(|flag| flag.status == Status::Honored) {
         let value = match flag.kind {
+            Kind::Text if flag.is_allowlist() => "[]".to_string(),
             Kind::Text => format!("{:?}", flag.default),
             _ => flag.default.to_string(),
         };

@@ -14,7 +14,7 @@ const V2_DEPRECATIONS: [&str; 4] =
     ["write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
 
 /// The flags for which an empty string means the default.
-const EMPTY_IS_DEFAULT: [&str; 3] = ["name", "log-format", "auth-token"];
+const EMPTY_IS_DEFAULT: [&str; 2] = ["name", "log-format"];
 
 /// The flags for which 0 means the default, as in etcd.
 const ZERO_IS_DEFAULT: [&str; 4] = [
@@ -29,6 +29,8 @@ const ZERO_IS_DEFAULT: [&str; 4] = [
 pub(crate) enum ValueError {
     #[error("parse error")]
     WrongType,
+    #[error("list the allowed origins, or use * to allow all")]
+    NoOrigins,
     #[error("choose from {}", .choices.join(", "))]
     NotAChoice { choices: &'static [&'static str] },
     #[error(transparent)]
@@ -56,7 +58,30 @@ pub(crate) fn parse(mut texts: BTreeMap<&'static str, String>) -> Result<Flags, 
     }
 
     texts.retain(|name, text| !means_default(name, text));
-    Ok(Flags::parse(&texts)?)
+    let mut flags = Flags::parse(&texts)?;
+
+    // An unset template variable must not lift a restriction. As in etcd, a list that is given
+    // without any names keeps its blank entries, which match no real name.
+    for (name, list) in [
+        ("client-cert-allowed-cn", &mut flags.client_cert_allowed_cn),
+        ("client-cert-allowed-hostname", &mut flags.client_cert_allowed_hostname),
+        ("peer-cert-allowed-cn", &mut flags.peer_cert_allowed_cn),
+        ("peer-cert-allowed-hostname", &mut flags.peer_cert_allowed_hostname),
+        ("cipher-suites", &mut flags.cipher_suites),
+        ("host-whitelist", &mut flags.host_whitelist),
+    ] {
+        if list.is_empty()
+            && let Some(text) = texts.get(name)
+        {
+            *list = text.split(',').map(String::from).collect();
+        }
+    }
+    Ok(flags)
+}
+
+/// Whether a list was given, but has only blank entries.
+pub(crate) fn is_blank(list: &[String]) -> bool {
+    !list.is_empty() && list.iter().all(|entry| entry.trim().is_empty())
 }
 
 /// Whether `text` selects the default value of flag `name`.
@@ -83,6 +108,7 @@ pub(crate) fn check(flag: &Flag, value: &str) -> Result<(), ValueError> {
                 check_choice(item, &V2_DEPRECATIONS)?;
             }
         }
+        "cors" if value.is_empty() => return Err(ValueError::NoOrigins),
         "feature-gates" => {
             gates::parse(value)?;
         }

@@ -514,6 +514,18 @@ impl Flags {
             let text = "--watch-progress-notify-interval is raised to";
             warnings.push(format!("{text} {PROGRESS_INTERVAL_MIN:?}"));
         }
+        for (flag, list) in [
+            ("client-cert-allowed-cn", &self.client_cert_allowed_cn),
+            ("client-cert-allowed-hostname", &self.client_cert_allowed_hostname),
+            ("peer-cert-allowed-cn", &self.peer_cert_allowed_cn),
+            ("peer-cert-allowed-hostname", &self.peer_cert_allowed_hostname),
+            ("host-whitelist", &self.host_whitelist),
+        ] {
+            if raw::is_blank(list) {
+                let advice = "list the allowed names, or remove the setting";
+                warnings.push(format!("--{flag} is empty, so it rejects every name: {advice}"));
+            }
+        }
         if self.unsafe_no_fsync {
             let text = "--unsafe-no-fsync is set: a power failure can lose or corrupt all data";
             warnings.push(text.to_string());

@@ -123,7 +123,7 @@ fn unknown_flag(name: &str) -> String {
 ///
 /// # Errors
 ///
-/// Fails if a value is invalid for its flag.
+/// Fails if a value is invalid for its flag, or if an empty security flag would override it.
 pub fn add_environment(
     given: &mut Given,
     variables: &[(String, String)],
@@ -136,6 +136,15 @@ pub fn add_environment(
         let flag = if is_exact_spelling { flags::find_any(&name) } else { None };
 
         match flag {
+            // etcd rejects every such conflict. This one would silently disable a protection.
+            Some(flag)
+                if flag.affects_security()
+                    && on_command_line.get(flag.name).is_some_and(String::is_empty) =>
+            {
+                return Err(ConfigError::Invalid(format!(
+                    "--{name} is empty, but {variable} is set: remove one of them"
+                )));
+            }
             Some(flag) if on_command_line.contains_key(flag.name) && name != "feature-gates" => {
                 given.warnings.push(Warning::NoEffect(format!(
                     "{variable} is ignored: --{} is given",

@@ -4,6 +4,7 @@
 //! A security flag either takes effect or is rejected. It is never silently ignored.
 
 use crate::flags::Flags;
+use crate::raw::is_blank;
 use crate::url::Url;
 
 /// The supported TLS 1.2 cipher suites, by their Go names. As in Go, TLS 1.3 suites are not
@@ -278,12 +279,6 @@ impl PortTls {
         self.client_cert_auth || !self.trusted_ca_file.is_empty()
     }
 
-    /// Whether certificates are subject to restrictions beyond a valid signature.
-    fn has_conditions(&self) -> bool {
-        let lists = [&self.allowed_names, &self.allowed_hostnames];
-        !self.crl_file.is_empty() || lists.iter().any(|list| !list.is_empty())
-    }
-
     /// Rejects incomplete key pairs and conflicting or ineffective certificate restrictions.
     /// `serves_tls` is whether any URL for this kind of port uses TLS.
     fn check(&self, serves_tls: bool) -> Result<(), TlsError> {
@@ -299,7 +294,12 @@ impl PortTls {
                 cert: self.client_cert_file.clone(),
             });
         }
-        if !self.allowed_names.is_empty() && !self.allowed_hostnames.is_empty() {
+
+        // Templates often leave these lists blank on a port without TLS, which etcd accepts.
+        let is_set = |list: &[String]| !list.is_empty() && (serves_tls || !is_blank(list));
+        let has_names = is_set(&self.allowed_names);
+        let has_hostnames = is_set(&self.allowed_hostnames);
+        if has_names && has_hostnames {
             return Err(TlsError::NamesAndHostnames {
                 names: quoted(&self.allowed_names),
                 hostnames: quoted(&self.allowed_hostnames),
@@ -307,10 +307,11 @@ impl PortTls {
         }
 
         let prefix = self.prefix;
-        if self.has_conditions() && !self.asks_for_certificates() {
+        let has_conditions = has_names || has_hostnames || !self.crl_file.is_empty();
+        if has_conditions && !self.asks_for_certificates() {
             return Err(TlsError::ConditionsWithoutAuth { prefix });
         }
-        if (self.client_cert_auth || self.has_conditions()) && !serves_tls {
+        if (self.client_cert_auth || has_conditions) && !serves_tls {
             return Err(TlsError::AuthWithoutTls { prefix });
         }
         Ok(())

@@ -71,7 +71,7 @@ enum Node {
 }
 
 /// Parses the first YAML document in a configuration file. Keys with a missing or empty value are
-/// treated as unset.
+/// treated as unset, unless that would make a security setting more permissive than in etcd.
 ///
 /// # Errors
 ///
@@ -136,7 +136,11 @@ fn set(given: &mut Given, name: &str, key: &str, value: &Node) -> Result<(), Yam
         // As in etcd, an empty cluster token is kept rather than replaced by the default. This
         // matters because member and cluster IDs are derived from it.
         "initial-cluster-token" => false,
-        "self-signed-cert-validity" => text.is_empty() || text == "0",
+        "self-signed-cert-validity" => text == "0",
+        // Only etcd's own spelling of "unset" may disable a protection.
+        "cors" | "host-whitelist" => matches!(value, Node::Text(text) if text.is_empty()),
+        _ if flag.is_allowlist() => matches!(value, Node::List(items) if items.is_empty()),
+        _ if flag.affects_security() && !name.starts_with("audit-") => false,
         _ => text.is_empty(),
     };
     if !is_unset {

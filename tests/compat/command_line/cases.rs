@@ -14,7 +14,7 @@ use anyhow::Result;
 use harness::transcript::{Step, Transcript};
 use std::path::Path;
 
-pub(crate) const FILES: [&str; 4] = ["settings", "tools", "files", "tls"];
+pub(crate) const FILES: [&str; 5] = ["settings", "empty_security", "tools", "files", "tls"];
 
 pub(crate) fn check(file: &str) -> Result<()> {
     let path = format!("tests/compat/testdata/cases/{file}.txt");

@@ -115,6 +115,8 @@ fn find_differences(
 fn is_intended(case: &Case, detcd_verdict: &str) -> bool {
     let Case { flag, form, .. } = *case;
     match detcd_verdict {
+        // An empty security setting must never be more permissive than in etcd.
+        "ok" if form.is_empty() && flag.affects_security() => false,
         // detcd treats empty as unset, accepts lists in files, and barely validates ignored flags.
         "ok" => {
             let is_list = form == Form::ListInFile && name_has_any(flag, &LISTS_IN_FILES);

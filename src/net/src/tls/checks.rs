@@ -139,7 +139,7 @@ impl Checks {
 
         for name in &settings.allowed_hostnames {
             let host = name.strip_prefix("*.").unwrap_or(name);
-            if ServerName::try_from(host).is_err() {
+            if !name.trim().is_empty() && ServerName::try_from(host).is_err() {
                 return Err(TlsError::HostName(name.clone()));
             }
         }
@@ -253,7 +253,8 @@ impl Checks {
         }
 
         let hosts = &self.allowed_hostnames;
-        if !hosts.is_empty() && !hosts.iter().any(|host| leaf.is_valid_for(host)) {
+        let mut named_hosts = hosts.iter().filter(|host| !host.trim().is_empty());
+        if !hosts.is_empty() && !named_hosts.any(|host| leaf.is_valid_for(host)) {
             return Err(CertificateError::NotValidForName);
         }
         Ok(())

@@ -101,6 +101,7 @@ impl AuthService {
         // A token takes precedence over a certificate.
         let user = match (signed, &credentials.token, &credentials.certificate) {
             (Some(user), ..) => user.and_then(|user| with_password(user, auth)),
+            (None, Some(_), _) if !self.uses_tokens() => None,
             (None, Some(token), _) => {
                 let name = self.authenticator.tokens.user(token, self.context.clock.now());
                 name.map(|name| User { password: auth.fingerprint_of(&name), name, revision })
@@ -148,6 +149,7 @@ impl AuthService {
             // An unknown user goes through bcrypt too. Under load that takes longer than the pause,
             // so skipping it would reveal that the user does not exist.
             let compared = match &hash {
+                Ok(_) if !self.uses_tokens() => Vec::new(),
                 Ok(hash) => hash.to_vec(),
                 Err(Error::AuthFailed | Error::NoPasswordUser) => Vec::new(),
                 Err(error) => return Err(error.clone()),
@@ -174,6 +176,11 @@ impl AuthService {
                 return Ok(token);
             }
         }
+    }
+
+    /// As in etcd, an empty `--auth-token` leaves certificates as the only way to authenticate.
+    fn uses_tokens(&self) -> bool {
+        !self.context.settings.flags.auth_token.is_empty()
     }
 
     /// Waits in the fair queue for logins, then verifies a password against a hash.
