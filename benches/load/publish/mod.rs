@@ -141,8 +141,8 @@ fn version(binary: &Path, name: &str) -> Result<String> {
     let output = output.with_context(|| format!("cannot run {}", binary.display()))?;
 
     let text = String::from_utf8_lossy(&output.stdout);
-    let label = format!("{name} Version: ");
-    let version = text.lines().find_map(|line| line.strip_prefix(&label));
+    let line = text.lines().find_map(|line| line.strip_prefix(name));
+    let version = line.and_then(|line| line.split_whitespace().last());
     let version = version.with_context(|| format!("{} is not {name}", binary.display()))?;
     Ok(format!("{name} {version}"))
 }

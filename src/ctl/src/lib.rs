@@ -6,6 +6,7 @@
 // This comes first, because its macros replace `println!` and the like in the modules below.
 #[macro_use]
 mod stdio;
+mod version;
 
 mod backups;
 mod command_line;

@@ -65,7 +65,8 @@ pub fn run<'a>(
             Ok(Start::Help) => Ended::Printed(detcd_config::flags::help()),
             Ok(Start::Version) => {
                 let own = host.version();
-                Ended::Printed(format!("etcd Version: {ETCD_VERSION}\ndetcd Version: {own}\n"))
+                // Scripts search for "etcd Version", which "detcd Version" would also match.
+                Ended::Printed(format!("etcd Version: {ETCD_VERSION}\ndetcd release: {own}\n"))
             }
             Ok(Start::Run(config)) => {
                 let config = host.complete(*config);

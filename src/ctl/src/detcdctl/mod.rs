@@ -21,6 +21,7 @@ mod probe;
 mod timeline;
 mod top;
 
+use crate::version;
 use crate::{backups, command_line};
 use clap::{ArgMatches, Command, CommandFactory, FromArgMatches, Parser};
 use clap_complete::Shell;
@@ -250,10 +251,10 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, config: &OnceCell<Config>) -> 
             Ok(())
         }
         Cli::Version => {
+            version::print_compatible("etcdctl");
             if own_name() == NAME {
-                println!("{NAME} version: {}", env!("DETCD_VERSION"));
+                version::print_release();
             }
-            files::print_version("etcdctl");
             Ok(())
         }
     }

@@ -16,7 +16,7 @@ mod wal_dump;
 use crate::backups::{self, Defrag, FileOptions, Hashkv, Snapshot};
 use crate::command_line::{self, UsageError};
 use crate::local_error::{LocalError, prefixed};
-use crate::local_hint;
+use crate::{local_hint, version};
 use anyhow::{Result, bail};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use detcd_env::RealDisk;
@@ -108,7 +108,10 @@ async fn run() -> Result<()> {
     let format = &cli.options.write_out;
 
     match cli.command {
-        Command::Version => println!("detcdutl version: {}", env!("DETCD_VERSION")),
+        Command::Version => {
+            version::print_compatible("etcdutl");
+            version::print_release();
+        }
         Command::Backup { words } => backup(&words)?,
         Command::ExampleConfig => print!("{}", detcd_config::flags::example()),
         Command::Snapshot(args) => backups::snapshot(args, format).await?,

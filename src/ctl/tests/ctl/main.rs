@@ -309,3 +309,14 @@ fn each_binary_prints_version_and_commit() {
         assert!(commit.is_some_and(|(_, commit)| commit.trim().len() >= 7), "{name}: {output:?}");
     }
 }
+
+#[test]
+fn searching_for_the_etcd_version_finds_only_the_first_line() {
+    for tool in ["etcd", "etcdctl", "etcdutl"] {
+        let printed = Command::new(harness::binary(&format!("d{tool}"))).arg("version").run_ok();
+        let printed = printed.to_lowercase();
+
+        assert!(printed.starts_with(&format!("{tool} version: 3.")), "{printed}");
+        assert_eq!(printed.matches(&format!("{tool} version")).count(), 1, "{printed}");
+    }
+}

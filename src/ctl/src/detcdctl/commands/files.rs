@@ -4,8 +4,8 @@
 use crate::backups::{self, Defrag, FileOptions, Hashkv, Snapshot};
 use crate::command_line::{self, go_style};
 use crate::detcdctl::failure::{Failure, Result};
+use crate::version;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use detcd_proto::ETCD_VERSION;
 
 /// Offline tool for snapshot files (a subset of detcdutl).
 #[derive(Parser)]
@@ -42,13 +42,7 @@ pub(crate) async fn run(name: String) -> Result<()> {
         Command::Snapshot(args) => backups::snapshot(args, format).await?,
         Command::Hashkv(args) => backups::print_hash(&args, format).await?,
         Command::Defrag(args) => backups::defrag(&args)?,
-        Command::Version => print_version("etcdutl"),
+        Command::Version => version::print_compatible("etcdutl"),
     }
     Ok(())
-}
-
-/// Prints the version in the format of the corresponding etcd tool.
-pub(crate) fn print_version(tool: &str) {
-    let api = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(api, _)| api);
-    println!("{tool} version: {ETCD_VERSION}\nAPI version: {api}");
 }
