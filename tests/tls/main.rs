@@ -2,6 +2,7 @@
 
 mod ca;
 mod chains;
+mod dates;
 mod files;
 mod fuzz_input;
 mod fuzzed;

@@ -7,7 +7,9 @@ use detcd_config::url::{Scheme, Url};
 use detcd_config::{PortTls, Tls, Version};
 use detcd_env::{Resolver, read_in_pool};
 use detcd_net::Route;
-use detcd_net::tls::{Checks, Identity, Reloader, Socket, SocketOptions, Stream, provider};
+use detcd_net::tls::{
+    Checks, DateError, Identity, Reloader, Socket, SocketOptions, Stream, provider,
+};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Empty, Limited};
@@ -23,7 +25,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{self, ClientConfig};
+use tokio_rustls::rustls::{self, AlertDescription, ClientConfig};
 use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint};
 
@@ -46,6 +48,7 @@ pub struct Connector {
 struct ClientTls {
     config: ClientConfig,
     reloader: Reloader,
+    identity: Option<Arc<Identity>>,
 }
 
 impl Connector {
@@ -131,7 +134,7 @@ impl Connector {
                 .keep_alive_while_idle(true);
 
             match tokio::time::timeout(config.dial_timeout, self.connect(endpoint, config)).await {
-                Ok(connected) => Ok(connected?),
+                Ok(connected) => Ok(connected.map_err(|error| self.with_own_date(error))?),
                 Err(_) => Err(Error::Dial(self.timeout_error())),
             }
         })
@@ -150,6 +153,18 @@ impl Connector {
 
         greeting.recv().await.ok_or_else(closed_by_server)??;
         Ok(channel)
+    }
+
+    /// Adds the client certificate's date to an error about it, because a TLS alert has no details.
+    fn with_own_date(&self, error: DialError) -> DialError {
+        if error.kind == DialErrorKind::ClientCertificateDate
+            && let Some((tls, _)) = &self.tls
+            && let Some(identity) = &tls.identity
+            && let Some(date) = identity.date_error(self.resolver.clock().wall())
+        {
+            return DialError::new(error.kind, format!("a certificate in --cert {date}"));
+        }
+        error
     }
 
     /// Returns the error for a dial timeout, attributing it to DNS if the lookup is still pending.
@@ -264,13 +279,14 @@ fn tls_config(config: &Config) -> Result<ClientTls, ConfigError> {
         .with_custom_certificate_verifier(checks.clone());
     if cert.is_empty() {
         let reloader = Reloader::new(None, Some(checks));
-        return Ok(ClientTls { config: builder.with_no_client_auth(), reloader });
+        return Ok(ClientTls { config: builder.with_no_client_auth(), reloader, identity: None });
     }
 
     let identity =
         Identity::open("--cert", cert, key).map_err(|error| ConfigError::KeyPair(error.into()))?;
     let reloader = Reloader::new(Some(identity.clone()), Some(checks));
-    Ok(ClientTls { config: builder.with_client_cert_resolver(identity), reloader })
+    let config = builder.with_client_cert_resolver(identity.clone());
+    Ok(ClientTls { config, reloader, identity: Some(identity) })
 }
 
 /// Extracts the root cause, because tonic's own error only says that the transport has failed.
@@ -300,6 +316,17 @@ impl From<&io::Error> for DialError {
         }
 
         let kind = match inner.and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+            Some(rustls::Error::InvalidCertificate(error))
+                if let Some(date) = DateError::from_rustls(error) =>
+            {
+                let text = format!("the server's certificate or its CA {date}");
+                return DialError::new(DialErrorKind::ServerCertificateDate, text);
+            }
+            Some(rustls::Error::AlertReceived(AlertDescription::CertificateExpired)) => {
+                let text = "the server considers the client certificate or its CA expired or not \
+                            yet valid, and logs the date";
+                return DialError::new(DialErrorKind::ClientCertificateDate, text);
+            }
             Some(rustls::Error::InvalidCertificate(_)) => DialErrorKind::ServerCertificate,
             Some(rustls::Error::AlertReceived(_)) => DialErrorKind::TlsAlert,
             Some(rustls::Error::InvalidMessage(_)) => DialErrorKind::NoTls,

@@ -160,7 +160,11 @@ pub enum DialErrorKind {
     NoTls,
     /// The client rejected the server's certificate.
     ServerCertificate,
-    /// The server sent a TLS alert, usually because it rejected the client certificate.
+    /// The server's certificate or its CA has expired or is not yet valid.
+    ServerCertificateDate,
+    /// The server reported that the client certificate or its CA has expired or is not yet valid.
+    ClientCertificateDate,
+    /// The server sent another TLS alert, usually because it rejected the client certificate.
     TlsAlert,
     /// The server accepted the connection, then closed or reset it.
     Closed,

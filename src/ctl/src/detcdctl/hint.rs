@@ -163,7 +163,7 @@ async fn identify(connector: &Connector, config: &Config) -> String {
 
     let serves_metrics = has_leader.is_some();
     if !serves_metrics {
-        identify_wrong_port(connector, config).await.to_string()
+        identify_wrong_port(connector, config).await
     } else if lacks_api(connector.address(), config).await {
         "This port serves only metrics. Use the client port, usually 2379.".to_string()
     } else {
@@ -172,20 +172,25 @@ async fn identify(connector: &Connector, config: &Config) -> String {
 }
 
 /// The hint for a port that accepts connections, but does not respond as a client port would.
-async fn identify_wrong_port(connector: &Connector, config: &Config) -> &'static str {
+async fn identify_wrong_port(connector: &Connector, config: &Config) -> String {
     let members = connector.get("/members", PAGE_BYTES_MAX).await;
     if members.is_ok_and(|page| page.status().is_success()) {
-        return "This is a peer port. Use the client port, usually 2379.";
+        return "This is a peer port. Use the client port, usually 2379.".to_string();
     }
 
     if connector.is_secure() {
         if let Err(error) = connector.channel(config).await {
-            return ConnectFailure::of(&error).remedy();
+            let failure = ConnectFailure::of(&error);
+            if failure == ConnectFailure::CertificateDate {
+                return format!("The TLS handshake failed: {error}. {}", failure.remedy());
+            }
+            return failure.remedy().to_string();
         }
     } else if speaks_tls(connector.address(), config).await {
-        return "This port requires TLS. Use https://, and specify its CA with --cacert.";
+        return "This port requires TLS. Use https://, and specify its CA with --cacert."
+            .to_string();
     }
-    ConnectFailure::Protocol.remedy()
+    ConnectFailure::Protocol.remedy().to_string()
 }
 
 /// The hint implied by a status page, or `None` if the member is serving and has a quorum.

@@ -34,7 +34,9 @@ pub(crate) fn run(args: &CheckConfig) -> Result<()> {
         println!("warning  {warning}");
     }
     let now = RealClock::new().wall();
-    check_files(&config, now)?;
+    for warning in check_files(&config, now)? {
+        println!("warning  {warning}");
+    }
 
     // Whether authentication is enabled is stored with the data, so it is unknown here.
     let warnings = security_warnings(&config, None, shares_ca(&config.tls, now)?);

@@ -3,6 +3,7 @@
 
 use crate::listen::SubjectNames;
 use crate::tls::error::ContentError;
+use crate::tls::validity::Validity;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
@@ -28,13 +29,6 @@ pub enum Usage {
     Client,
     /// Extended key usage `serverAuth`.
     Server,
-}
-
-/// A certificate's validity period, as inclusive Unix timestamps in seconds.
-#[derive(Clone, Copy)]
-pub(crate) struct Validity {
-    pub(crate) not_before: i64,
-    pub(crate) not_after: i64,
 }
 
 /// A certificate's IP address and DNS subject alternative names (SANs).
@@ -83,12 +77,6 @@ impl<'a> Certificate<'a> {
             not_before: validity.not_before.timestamp(),
             not_after: validity.not_after.timestamp(),
         }
-    }
-
-    /// Whether the certificate is valid at the given time.
-    pub(crate) fn is_current(&self, unix_seconds: u64) -> bool {
-        let Validity { not_before, not_after } = self.validity();
-        i64::try_from(unix_seconds).is_ok_and(|now| (not_before..=not_after).contains(&now))
     }
 
     /// Whether the certificate permits `usage`. Without an extended key usage, it permits any.

@@ -285,12 +285,8 @@ fn check(certificate: &Certificate<'_>, usage: Usage, now: u64) -> Result<(), Ch
         return Err(ChainError::Extension { certificate: certificate.to_string(), oid });
     }
 
-    if !certificate.is_current(now) {
-        return Err(ChainError::NotCurrent {
-            certificate: certificate.to_string(),
-            from: fields.validity().not_before,
-            until: fields.validity().not_after,
-        });
+    if let Some(error) = certificate.validity().error_at(now) {
+        return Err(ChainError::NotCurrent(error));
     }
 
     if !certificate.allows(usage) {

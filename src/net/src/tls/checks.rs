@@ -4,16 +4,16 @@
 //! (`client/pkg/transport/listener.go`, `listener_tls.go`).
 
 use crate::listen::SubjectNames;
-use crate::tls::certificate::{self, Certificate, Hosts, Usage, Validity};
+use crate::tls::certificate::{self, Certificate, Hosts, Usage};
 use crate::tls::chain::{Refusal, Roots};
-use crate::tls::error::{ContentError, TlsError};
+use crate::tls::error::{ChainError, ContentError, TlsError};
 use crate::tls::reloaded::Reloaded;
+use crate::tls::validity::Validity;
 use crate::tls::{provider, signature};
 use detcd_config::PortTls;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
@@ -59,9 +59,9 @@ impl Trusted {
         Trusted::new(found)
     }
 
-    /// The validity period of the CA that expires first.
+    /// The period in which all of the CAs are valid.
     pub(crate) fn validity(&self) -> Option<Validity> {
-        self.roots.all().map(|root| root.validity()).min_by_key(|validity| validity.not_after)
+        self.roots.all().map(|root| root.validity()).reduce(Validity::intersection)
     }
 }
 
@@ -210,16 +210,12 @@ impl Checks {
             intermediates.iter().map(Certificate::parse).collect();
         let intermediates = intermediates.map_err(|_| CertificateError::BadEncoding)?;
 
-        // `verify` checks the dates too, but only this error sends the alert "certificate expired".
-        let not_after = u64::try_from(leaf.validity().not_after).unwrap_or(0);
-        if not_after < now.as_secs() {
-            let not_after = UnixTime::since_unix_epoch(Duration::from_secs(not_after));
-            return Err(CertificateError::ExpiredContext { time: now, not_after }.into());
-        }
-
         match trusted.roots.verify(&leaf, &intermediates, usage, now.as_secs()) {
             Ok(()) => {}
             Err(Refusal::UnknownIssuer) => return Err(CertificateError::UnknownIssuer.into()),
+            Err(Refusal::Invalid(ChainError::NotCurrent(error))) => {
+                return Err(error.to_rustls(now).into());
+            }
             Err(Refusal::Invalid(error)) => return Err(refusal(error)),
         }
 

@@ -1,11 +1,11 @@
 //! Errors for TLS files and certificate chains. Each message includes its cause.
 
+use crate::tls::validity::DateError;
 use std::io;
 use std::path::PathBuf;
 use tokio_rustls::rustls::{self, pki_types::pem};
 use x509_parser::error::X509Error;
 use x509_parser::nom;
-use x509_parser::time::ASN1Time;
 
 /// An error setting up TLS with the given settings.
 #[derive(Debug, thiserror::Error)]
@@ -115,8 +115,8 @@ pub(crate) enum ChainError {
          reissue it without that extension"
     )]
     Extension { certificate: String, oid: String },
-    #[error("{certificate} has expired or is not yet valid: it is valid from {from} until {until}")]
-    NotCurrent { certificate: String, from: ASN1Time, until: ASN1Time },
+    #[error("a certificate {0}")]
+    NotCurrent(DateError),
     #[error("{0} lacks the clientAuth extended key usage")]
     NoClientAuth(String),
     #[error("{0} lacks the serverAuth extended key usage")]

@@ -1,10 +1,12 @@
 //! The certificate that this server presents, and its private key.
 
-use crate::tls::certificate::{self, Certificate, Validity};
+use crate::tls::certificate::{self, Certificate};
 use crate::tls::error::{ContentError, TlsError};
 use crate::tls::reloaded::Reloaded;
+use crate::tls::validity::{DateError, Validity};
 use crate::tls::{key_file, provider};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio_rustls::rustls::SignatureScheme;
 use tokio_rustls::rustls::client::ResolvesClientCert;
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
@@ -40,11 +42,17 @@ impl Identity {
         self.0.has_failed()
     }
 
-    /// The validity period of the current leaf certificate.
+    /// Returns the error if a certificate in the chain is not valid at `now`, the time since the
+    /// Unix epoch.
+    pub fn date_error(&self, now: Duration) -> Option<DateError> {
+        self.validity()?.error_at(now.as_secs())
+    }
+
+    /// The period in which the current certificate and its intermediate CAs are all valid.
     pub(crate) fn validity(&self) -> Option<Validity> {
         let current = self.0.current();
-        let read = Certificate::parse(current.cert.first()?).ok()?;
-        Some(read.validity())
+        let chain = current.cert.iter().filter_map(|der| Certificate::parse(der).ok());
+        chain.map(|certificate| certificate.validity()).reduce(Validity::intersection)
     }
 }
 

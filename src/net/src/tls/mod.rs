@@ -33,6 +33,7 @@ pub(crate) mod server;
 mod signature;
 pub(crate) mod sockets;
 pub(crate) mod stream;
+mod validity;
 
 pub use checks::Checks;
 pub use dialer::MemberDialer;
@@ -46,3 +47,4 @@ pub use reloader::Reloader;
 pub use server::Server;
 pub use sockets::SocketOptions;
 pub use stream::{Socket, Stream};
+pub use validity::DateError;

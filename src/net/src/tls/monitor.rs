@@ -1,9 +1,9 @@
 //! Monitors the configured TLS files for certificate expiry and reload failures.
 
-use crate::tls::certificate::Validity;
 use crate::tls::checks::{Serials, Trusted};
 use crate::tls::identity::Identity;
 use crate::tls::reloaded::Reloaded;
+use crate::tls::validity::Validity;
 use detcd_env::{Clock, read_in_pool};
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,7 +63,13 @@ impl TlsFile {
         }
     }
 
-    /// The certificate's validity period. For a CA bundle, uses the CA that expires first.
+    /// Returns a warning if the file has a certificate that is expired or not yet valid at `now`.
+    pub(crate) fn date_warning(&self, now: Duration) -> Option<String> {
+        let error = self.validity()?.error_at(now.as_secs())?;
+        Some(format!("a certificate in {} {error}; renew it, or check the clock", self.flag()))
+    }
+
+    /// The period in which all certificates in the file are valid.
     fn validity(&self) -> Option<Validity> {
         match self {
             TlsFile::Own(identity) => identity.validity(),
@@ -81,24 +87,33 @@ fn is_late(validity: Validity, now: i64) -> bool {
 }
 
 /// Periodically calls `report` with the status of each file, and warns of certificates that expire
-/// soon. It never completes.
+/// soon or are outside their validity period. It never completes.
 pub async fn watch(files: Vec<TlsFile>, report: impl Fn(FileStatus), clock: &dyn Clock) {
     let mut warned_at = vec![None; files.len()];
+    let mut last_warnings = vec![None; files.len()];
     loop {
         let seconds = i64::try_from(clock.wall().as_secs()).unwrap_or(i64::MAX);
-        for (file, warned_at) in files.iter().zip(&mut warned_at) {
+        for (index, file) in files.iter().enumerate() {
             let validity = file.validity();
             let flag = file.flag().trim_start_matches('-');
             let expires_at = validity.map(|validity| validity.not_after);
             report(FileStatus { flag, expires_at, reload_failed: file.has_failed() });
 
             let Some(validity) = validity else { continue };
-            let is_due = warned_at.is_none_or(|at| clock.now() - at >= WARNING_INTERVAL);
-            if is_late(validity, seconds) && is_due {
+            let is_due = warned_at[index].is_none_or(|at| clock.now() - at >= WARNING_INTERVAL);
+            let warning = file.date_warning(clock.wall());
+            if let Some(text) = &warning {
+                // Report an expiry immediately, even if today's advance warning was already logged.
+                if is_due || warning != last_warnings[index] {
+                    tracing::warn!(flag, "{text}");
+                    warned_at[index] = Some(clock.now());
+                }
+            } else if is_late(validity, seconds) && is_due {
                 let days = (validity.not_after - seconds).div_euclid(24 * 3600);
                 tracing::warn!(flag, days, "a certificate expires soon; replace its file");
-                *warned_at = Some(clock.now());
+                warned_at[index] = Some(clock.now());
             }
+            last_warnings[index] = warning;
         }
         clock.sleep(POLL_INTERVAL).await;
 

@@ -81,19 +81,27 @@ fn dialing_options(config: &Config) -> SocketOptions {
     SocketOptions { write_timeout: Some(config.raft_write_timeout), local, ..Default::default() }
 }
 
-/// Validates the files that `Ports::open` would read, without generating any certificate.
+/// Validates the files that `Ports::open` would read, without generating any certificate. Returns
+/// a warning for each file with a certificate that is expired or not yet valid.
 ///
 /// # Errors
 /// Fails if a file is unreadable or invalid, or an allowed host name is malformed.
-pub fn check_files(config: &Config, now: Duration) -> Result<(), TlsError> {
-    let tls = &config.tls;
-    for port in [&tls.clients, &tls.members] {
-        Checks::new(port)?;
+pub fn check_files(config: &Config, now: Duration) -> Result<Vec<String>, TlsError> {
+    let mut files = Vec::new();
+    for port in [&config.tls.clients, &config.tls.members] {
+        files.extend(Checks::new(port)?.file().cloned().map(TlsFile::Trusted));
         if !port.auto {
-            dialer::identity(port, identity(config, port, now)?.as_ref())?;
+            let serving = identity(config, port, now)?;
+            let dialing = dialer::identity(port, serving.as_ref())?;
+            files.extend(serving.into_iter().chain(dialing).map(TlsFile::Own));
         }
     }
-    Ok(())
+
+    // A port usually serves and dials with the same certificate.
+    let mut warnings: Vec<String> =
+        files.iter().filter_map(|file| file.date_warning(now)).collect();
+    warnings.dedup();
+    Ok(warnings)
 }
 
 /// Whether the peer CAs would accept client certificates, regardless of the CA files' names.

@@ -9,6 +9,7 @@ use crate::tls::identity::Identity;
 use crate::tls::provider;
 use crate::tls::reloader::Reloader;
 use crate::tls::stream::{Socket, Stream};
+use crate::tls::validity::DateError;
 use detcd_config::{PortTls, Tls};
 use detcd_env::Resolver;
 use std::io;
@@ -175,6 +176,11 @@ pub(crate) fn reason(error: &io::Error) -> String {
             let valid = presented.join(", ");
             let name = expected.to_str();
             format!("x509: certificate is valid for {valid}, not {name}")
+        }
+        Some(Error::InvalidCertificate(error))
+            if let Some(date) = DateError::from_rustls(error) =>
+        {
+            format!("x509: certificate has expired or is not yet valid: it or its CA {date}")
         }
         Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
             "tls: first record does not look like a TLS handshake".to_string()

@@ -8,6 +8,7 @@ use crate::detcdctl::doctor::finding::{Finding, Report};
 use crate::detcdctl::probe::metrics::Metrics;
 use crate::detcdctl::probe::{Probe, Responses};
 use detcd_client::MemberProblem;
+use detcd_net::tls::DateError;
 use detcd_proto::etcdserverpb::AlarmType;
 use detcd_timeline::diagnosis::Diagnosis;
 use detcd_timeline::length;
@@ -392,11 +393,13 @@ fn check_limited_clients(name: &str, metrics: &Metrics, report: &mut Report) {
 
 /// Reports a certificate that has expired, or expires soon. `now` is in Unix seconds.
 fn check_certificates(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
-    let remedy = "Renew the certificate and replace the file. No restart is needed.";
+    let remedy = "Renew the certificate and replace the file, which needs no restart, or check \
+                  the clock.";
     for (flag, end) in metrics.by_file("detcd_certificate_end_timestamp_seconds") {
         let days = (end - now) / 86_400.0;
         if days < 0.0 {
-            let what = format!("{name}: a certificate in --{flag} has expired.");
+            let expired = DateError::Expired(end as u64);
+            let what = format!("{name}: a certificate in --{flag} {expired}.");
             report.add(Broken, TLS, what, remedy);
         } else if days < CERTIFICATE_DAYS_MIN {
             let what = format!("{name}: a certificate in --{flag} expires in {days:.0} days.");
@@ -864,7 +867,7 @@ mod tests {
                 &|probes| {
                     probes[1] = member(2, "detcd_certificate_end_timestamp_seconds{file=\"a\"} 900")
                 },
-                "certificate in --a has expired",
+                "certificate in --a expired on 1970-01-01 00:15:00 UTC",
             ),
             (
                 &|probes| {

@@ -18,6 +18,8 @@ pub(crate) enum ConnectFailure {
     OtherMember,
     ServerCertificate,
     ClientCertificate,
+    /// A certificate on either side has expired or is not yet valid.
+    CertificateDate,
     NoTls,
     /// Something listens on the port, but does not serve the client API there.
     Protocol,
@@ -53,6 +55,9 @@ impl ConnectFailure {
             DialErrorKind::NoTls => ConnectFailure::NoTls,
             DialErrorKind::ServerCertificate => ConnectFailure::ServerCertificate,
             DialErrorKind::TlsAlert => ConnectFailure::ClientCertificate,
+            DialErrorKind::ServerCertificateDate | DialErrorKind::ClientCertificateDate => {
+                ConnectFailure::CertificateDate
+            }
             DialErrorKind::Closed => ConnectFailure::Protocol,
             DialErrorKind::Timeout | DialErrorKind::Other => ConnectFailure::Silence,
         }
@@ -82,8 +87,10 @@ impl ConnectFailure {
 
     /// Whether this failure could be caused by a wrong port, scheme or certificate.
     pub(crate) fn may_be_misconfigured(self) -> bool {
-        use ConnectFailure::{ClientCertificate, NoTls, Protocol, ServerCertificate};
-        [ClientCertificate, NoTls, Protocol, ServerCertificate].contains(&self)
+        use ConnectFailure::{
+            CertificateDate, ClientCertificate, NoTls, Protocol, ServerCertificate,
+        };
+        [CertificateDate, ClientCertificate, NoTls, Protocol, ServerCertificate].contains(&self)
     }
 
     /// The suggested fix.
@@ -113,6 +120,9 @@ impl ConnectFailure {
                 "The server rejected the TLS handshake. Pass a trusted client certificate with \
                  --cert and --key."
             }
+            ConnectFailure::CertificateDate => {
+                "Renew the certificate, or check the clocks on this machine and the server."
+            }
             ConnectFailure::NoTls => "This port does not use TLS. Try http://.",
             ConnectFailure::Protocol => {
                 "The port is open but does not accept requests. Check whether it requires \
@@ -134,7 +144,9 @@ impl ConnectFailure {
                 "docs/operations/diagnose.md"
             }
             NotStarted | Learner => "docs/operations/members.md",
-            ServerCertificate | ClientCertificate | NoTls | Protocol => "docs/reference/tls.md",
+            ServerCertificate | ClientCertificate | CertificateDate | NoTls | Protocol => {
+                "docs/reference/tls.md"
+            }
             Login | Permission => "docs/reference/users.md",
         }
     }
