@@ -99,7 +99,9 @@ pub enum StorageError {
     /// The member's WAL is not in the requested directory.
     #[error(
         "this member's WAL is in {found}, not in {asked}; start with --wal-dir={found}, or move \
-         its files first"
+         its files first. If the member was just restored and has never run, you can instead \
+         repeat the restore into empty directories: detcdutl snapshot restore FILE \
+         --wal-dir={asked}, with the other flags as before"
     )]
     WalElsewhere {
         /// The directory implied by the flags.

@@ -80,3 +80,34 @@ async fn copied_data_directory_never_modifies_the_original_wal() {
     assert_eq!(written_keys(&url).await.len(), 1);
     assert!(Command::new("diff").arg("-r").arg(original).arg(untouched).succeeds());
 }
+
+#[tokio::test]
+async fn restore_without_wal_dir_fails_at_startup_with_the_correct_command() {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
+    let url = cluster.endpoints().remove(0);
+    let dir = cluster.members[0].dir.clone();
+    let backup = dir.with_extension("db");
+    put(&url, "w/key", "value").await.unwrap();
+    harness::detcdctl(&url).args(["snapshot", "save"]).arg(&backup).run_ok();
+    cluster.kill(0).unwrap();
+
+    let peer_url = &cluster.members[0].peer_url;
+    let mut restore = harness::detcdutl();
+    restore.args(["snapshot", "restore", "--name=m0", "--data-dir"]).args([&dir, &backup]);
+    restore.arg(format!("--initial-cluster=m0={peer_url}"));
+    restore.arg(format!("--initial-advertise-peer-urls={peer_url}"));
+    cluster.wipe(0).unwrap();
+    restore.run_ok();
+
+    let flag = format!("--wal-dir={}", dir.with_extension("wal").display());
+    cluster.spawn_with(0, &[&flag]).unwrap();
+    assert!(cluster.wait_exit(0, TIMEOUT).unwrap().is_some_and(|status| !status.success()));
+    let log = cluster.log(0).unwrap();
+    assert!(log.contains(&format!("detcdutl snapshot restore FILE {flag}")), "{log}");
+
+    cluster.wipe(0).unwrap();
+    restore.arg(&flag).run_ok();
+    cluster.spawn_with(0, &[&flag]).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
+    assert_eq!(written_keys(&url).await.len(), 1);
+}

@@ -279,8 +279,10 @@ async fn log_is_elsewhere(
 ) -> String {
     let advice = import_advice(disk, config, database).await;
     format!(
-        "{} is an etcd data directory, but its WAL is not in {}. If etcd's tools created it with \
-         --wal-dir and etcd has never run on it, pass the same --wal-dir. {advice}",
+        "{0} is an etcd data directory, but its WAL is not in {1}. If etcd's tools created it with \
+         --wal-dir and etcd has never run on it, pass the same --wal-dir. If it was just restored \
+         without that flag, repeat the restore into empty directories: detcdutl snapshot restore \
+         FILE --wal-dir={1}, with the other flags as before. {advice}",
         config.data_dir.display(),
         dir.display()
     )
