@@ -69,9 +69,18 @@ impl Signs<'_> {
         let mut minority: BTreeSet<usize> = BTreeSet::new();
         let mut reasons = Vec::new();
         let mut is_slow = false;
+        let mut is_full = false;
+        let mut is_blocked = false;
         for stoppage in self.record.stoppages.iter().filter(|one| overlap(&one.period, &period)) {
+            if matches!(stoppage.obstacle, Obstacle::FullQuorum(_)) {
+                is_full = true;
+            } else {
+                is_blocked = true;
+            }
             match &stoppage.obstacle {
-                Obstacle::NoQuorum(faults) => reasons.extend(faults.clone()),
+                Obstacle::NoQuorum(faults) | Obstacle::FullQuorum(faults) => {
+                    reasons.extend(faults.clone())
+                }
                 Obstacle::SlowQuorum(faults) => {
                     reasons.extend(faults.clone());
                     is_slow = true;
@@ -82,6 +91,7 @@ impl Signs<'_> {
         }
 
         let verb = match (self.has_failed_write(&period), is_slow) {
+            (false, _) if is_full && !is_blocked => "were restricted",
             (true, true) => "hung or failed",
             (true, false) => "failed",
             (false, _) if is_slow || self.unserved.overlaps(&period) => "hung",

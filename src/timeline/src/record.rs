@@ -148,6 +148,9 @@ pub enum Obstacle {
     /// Because of these faults, every quorum included a disk with multi-second fsyncs. Some writes
     /// succeed.
     SlowQuorum(Vec<String>),
+    /// Because of these faults, every quorum included a full disk. A member with a full disk
+    /// rejects its own clients' puts, but replicates entries until its disk reserve runs out.
+    FullQuorum(Vec<String>),
     /// These members (indexes into the name list) could not reach a majority. The state of the
     /// others is unknown, and they may have formed one.
     NoMajorityInSight(Vec<usize>),

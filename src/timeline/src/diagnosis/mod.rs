@@ -157,6 +157,10 @@ impl Diagnosis {
                 "Writes are hanging: every quorum includes a disk whose fsyncs take seconds."
                     .to_string()
             }
+            Obstacle::FullQuorum(_) => {
+                "Writes are restricted: every quorum includes a member whose disk is full."
+                    .to_string()
+            }
             Obstacle::NoMajorityInSight(members) => {
                 let names = self.roster.list(members.iter().copied());
                 let verb = if members.len() == 1 { "reaches" } else { "reach" };

@@ -4,9 +4,13 @@ use super::cause::{Cause, Kind, neighbours};
 use super::disk;
 use super::evidence::Evidence;
 use super::roster::Roster;
-use crate::periods::Periods;
+use crate::periods::{Period, Periods, SECOND};
 use crate::record::{Obstacle, Stoppage};
 use crate::recording::{Observations, WallMicros};
+use detcd_env::flight::line::What;
+
+/// How long an acknowledged entry may take to appear as committed in a recording.
+const COMMIT_DELAY_US: u64 = 2 * SECOND;
 
 /// Determines whether a quorum existed at a given time.
 pub(super) struct Quorums<'a> {
@@ -53,7 +57,31 @@ impl<'a> Quorums<'a> {
                 stoppages.push(Stoppage { period: pair[0]..pair[1], obstacle });
             }
         }
+
+        // Faults are inferred, whereas a new commit proves that there is a quorum.
+        stoppages.pop_if(|last| {
+            matches!(last.obstacle, Obstacle::NoQuorum(_)) && self.is_still_committing(&last.period)
+        });
         stoppages
+    }
+
+    /// Whether `period` is ongoing, and the highest commit index of any member has just advanced.
+    fn is_still_committing(&self, period: &Period) -> bool {
+        let end = self.observations.end();
+        let recent = end.saturating_sub(COMMIT_DELAY_US).max(period.start + COMMIT_DELAY_US);
+        let Some(earlier) = self.highest_commit_at(recent) else { return false };
+        period.end >= end && self.highest_commit_at(end) > Some(earlier)
+    }
+
+    fn highest_commit_at(&self, at: WallMicros) -> Option<u64> {
+        let lines = self.observations.recordings.iter().flat_map(|recording| recording.lines());
+        let commits = lines.filter_map(|line| match &line.what {
+            What::Summary(summary) if line.at <= at && summary.vitals.is_some() => {
+                Some(summary.commit)
+            }
+            _ => None,
+        });
+        commits.max()
     }
 
     /// Returns the maximum number of voters that any leader could replicate to, including itself.
@@ -117,9 +145,15 @@ impl Moment<'_> {
         let mut with_patience = self.clone();
         with_patience.faults.retain(|fault| !fault.kind.is_slowness());
 
+        // A member with a full disk acknowledges writes for as long as its disk reserve lasts.
+        let mut with_reserves = with_patience.clone();
+        with_reserves.faults.retain(|fault| fault.kind != Kind::DiskFull);
+
         let titles = self.faults.iter().map(|fault| fault.title(roster)).collect();
         if self.is_majority(with_patience.working_voters()) {
             Some(Obstacle::SlowQuorum(titles))
+        } else if self.is_majority(with_reserves.working_voters()) {
+            Some(Obstacle::FullQuorum(titles))
         } else {
             Some(Obstacle::NoQuorum(titles))
         }

@@ -542,3 +542,29 @@ fn startup_does_not_imply_prior_downtime() {
     let causes = causes(&observe([observer, restarted]));
     assert!(causes.iter().all(|cause| cause.starts_with("m1 is unreachable")), "{causes:?}");
 }
+
+#[test]
+fn two_full_disks_restrict_writes_without_losing_quorum() {
+    let observations = observe([1, 2].map(|member| {
+        Process::new(member, 0..=20)
+            .during(10..=20, |summary, _| summary.vitals.as_mut().unwrap().disk_full = true)
+    }));
+
+    let headline = diagnose(&observations).headline().unwrap();
+    assert!(headline.starts_with("Writes are restricted: "), "{headline}");
+    let outage = outages(&observations);
+    assert!(outage.contains("writes were restricted from 13:30"), "{outage}");
+}
+
+#[test]
+fn quorum_loss_is_not_reported_while_the_commit_index_advances() {
+    let headline = |commits_until: u64| {
+        let leader = Process::new(0, 0..=20)
+            .during(0..=20, |summary, seconds| summary.commit = seconds.min(commits_until));
+        let [m1, m2] = [1, 2].map(|member| Process::new(member, 0..=20).stalls(10..=20));
+        diagnose(&observe([leader, m1, m2])).headline()
+    };
+
+    assert_eq!(headline(20), None);
+    assert!(headline(15).unwrap().starts_with("No quorum"));
+}

@@ -12,6 +12,7 @@ use crate::detcdctl::doctor::remedy;
 use crate::detcdctl::probe::Probe;
 use crate::detcdctl::probe::connect_failure::ConnectFailure;
 use detcd_timeline::diagnosis::{Diagnosis, Kind};
+use detcd_timeline::record::Obstacle;
 use std::collections::BTreeMap;
 
 const NO_LEADER: &str = "docs/runbooks/no-leader.md";
@@ -50,10 +51,12 @@ pub(crate) fn diagnose(probes: &[Probe], faults: Option<&Diagnosis>, report: &mu
 fn report_faults(probes: &[Probe], faults: &Diagnosis, report: &mut Report) {
     let leaderless: Vec<&Probe> =
         probes.iter().filter(|probe| probe.has_leader() == Some(false)).collect();
+    let is_full = matches!(faults.quorum_obstacle(), Some(Obstacle::FullQuorum(_)));
     if let Some(headline) = faults.headline() {
-        report.add(Broken, NO_LEADER, headline, remedy::for_outage(faults));
+        let page = if is_full { SPACE } else { NO_LEADER };
+        report.add(Broken, page, headline, remedy::for_outage(faults));
     }
-    if !leaderless.is_empty() && faults.quorum_obstacle().is_none() {
+    if !leaderless.is_empty() && (is_full || faults.quorum_obstacle().is_none()) {
         // One leaderless member is no worse than one that is down, since the others keep serving.
         let has_leader = probes.iter().any(|probe| probe.has_leader() == Some(true));
         let severity = if has_leader && faults.headline().is_none() { Warning } else { Broken };

@@ -29,6 +29,10 @@ pub(crate) fn for_outage(diagnosis: &Diagnosis) -> &'static str {
         Some(Obstacle::NoQuorum(_) | Obstacle::SlowQuorum(_) | Obstacle::Alarm(_)) => {
             "Writes will hang or fail until enough of the faults below are fixed."
         }
+        Some(Obstacle::FullQuorum(_)) => {
+            "Free disk space now. Members with a full disk reject puts, and all writes stop once \
+             their disk reserves run out."
+        }
         None if diagnosis.open().next().is_some() => {
             "Fix the faults below, or reduce the load. `detcdctl top` shows the busiest clients."
         }
