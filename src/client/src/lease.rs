@@ -10,6 +10,7 @@ use detcd_proto::etcdserverpb::{
 use futures::stream;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+use tonic::Status;
 
 /// How long to wait for a member to revoke a lease before trying another.
 const REVOKE_ATTEMPT: Duration = Duration::from_secs(1);
@@ -18,7 +19,7 @@ impl Client {
     /// Renews a lease once, without a timeout. Returns `None` if it has expired or was revoked.
     ///
     /// # Errors
-    /// Returns `Error::Status` if the RPC fails.
+    /// Returns `Error::Status` if the RPC fails or ends without a response.
     pub async fn renew_lease(&mut self, id: i64) -> Result<Option<LeaseKeepAliveResponse>> {
         loop {
             match self.send_renewal(id).await {
@@ -32,7 +33,12 @@ impl Client {
         let request = self.request(stream::iter([LeaseKeepAliveRequest { id }]));
         let mut stub = LeaseClient::new(self.channel());
         let response = stub.lease_keep_alive(request).await?.into_inner().message().await?;
-        Ok(response.filter(|response| response.ttl > 0))
+
+        // Only a TTL of 0 means that the lease is gone. A proxy may end the stream at any time.
+        let Some(response) = response else {
+            return Err(Status::unavailable("keep-alive stream ended without a response").into());
+        };
+        Ok(if response.ttl > 0 { Some(response) } else { None })
     }
 
     /// Renews a lease three times per TTL, with failover, and calls `each` with every response.

@@ -1,9 +1,11 @@
 //! `detcdctl` and `detcdutl` with real members.
 //!
 //! - [`failover`]: long-running commands whose member fails.
+//! - [`keep_alive`]: lease renewals that get no response.
 //! - [`learner_endpoints`]: endpoints that are learners.
 //! - [`wal_dump`]: `detcdutl wal dump`.
 
 mod failover;
+mod keep_alive;
 mod learner_endpoints;
 mod wal_dump;
