@@ -56,11 +56,11 @@ async fn flood_with_urls(target: &Target, urls: Vec<String>, count: usize, expec
 
 async fn withstands_compressed_urls(mut target: Target) {
     target.token = Some(enable_auth(&target.url).await);
-    flood_with_urls(&target, vec!["http://a:1".into(); 125_000], 120, TOO_LARGE).await;
+    flood_with_urls(&target, vec!["http://a:1".into(); 125_000], size(60, 120), TOO_LARGE).await;
 
     // These requests are within every limit, so only the fair queues protect the leader.
-    let long_urls = vec![format!("http://{}:1", "a".repeat(1000)); 1000];
-    flood_with_urls(&target, long_urls, size(40, 400), "etcdserver: user name is empty").await;
+    let long_urls = vec![format!("http://{}:1", "a".repeat(120)); 1000];
+    flood_with_urls(&target, long_urls, size(120, 1000), "etcdserver: user name is empty").await;
 }
 
 #[tokio::test]

@@ -27,6 +27,8 @@ pub(crate) const HEADER: &str = "grpc-encoding";
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 /// The number of compressed bytes to decode between yields. flate2 limits their output to 32 KiB.
 const STEP_BYTES: Threshold = Threshold::new("gzip/step-bytes", 1 << 10, 16);
+/// Each core decompresses four messages up to this size at a time, or one longer message.
+const SHORT_BYTES_MAX: Threshold = Threshold::new("gzip/short-bytes-max", 16 << 10, 16);
 
 /// Wraps a request to decompress its body. `bytes_max` applies before and after decompression.
 ///
@@ -135,7 +137,8 @@ fn declared_length(input: &[u8], bytes_max: usize) -> Result<usize, Status> {
 /// stream whose client reads no responses is not polled and would block the queue.
 async fn decompress_in_turn(input: Bytes, length: usize, permit: &Permit) -> Result<Bytes, Status> {
     permit.await_server();
-    let mut turn = permit.queue(Work::Decompress, 1);
+    let cost = if length > SHORT_BYTES_MAX.get() { 4 } else { 1 };
+    let mut turn = permit.queue(Work::Decompress, cost);
     let (mut done, result) = oneshot::channel();
 
     tokio::spawn(async move {

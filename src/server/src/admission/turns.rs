@@ -45,7 +45,7 @@ pub enum Work {
     Input,
     /// Sending the next few responses of a watch stream.
     Events,
-    /// Decompressing a request message.
+    /// Decompressing a request message. A long message costs 4.
     Decompress,
     /// Decoding and dispatching a large request message. Its cost is in bytes.
     Decode,
