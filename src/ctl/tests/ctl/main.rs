@@ -312,8 +312,8 @@ fn each_binary_prints_version_and_commit() {
 
 #[test]
 fn searching_for_the_etcd_version_finds_only_the_first_line() {
-    for tool in ["etcd", "etcdctl", "etcdutl"] {
-        let printed = Command::new(harness::binary(&format!("d{tool}"))).arg("version").run_ok();
+    for (name, tool) in [("detcd", "etcd"), ("detcdctl", "etcdctl"), ("detcdutl", "etcdutl")] {
+        let printed = Command::new(harness::binary(name)).arg("version").run_ok();
         let printed = printed.to_lowercase();
 
         assert!(printed.starts_with(&format!("{tool} version: 3.")), "{printed}");

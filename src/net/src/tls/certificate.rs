@@ -307,8 +307,8 @@ mod tests {
         };
         assert_eq!(read.hosts(), hosts);
         assert_eq!(read.validity().not_after, 2_524_608_000);
-        assert!(read.is_current(2_524_608_000));
-        assert!(!read.is_current(2_524_608_001));
+        assert!(read.validity().error_at(2_524_608_000).is_none());
+        assert!(read.validity().error_at(2_524_608_001).is_some());
     }
 
     #[test]

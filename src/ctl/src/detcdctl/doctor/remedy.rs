@@ -69,7 +69,8 @@ fn remedy(kind: Kind) -> &'static str {
         }
         Kind::Rejected => {
             "See their logs for advice on this error. With TLS, each --peer-cert-file must be \
-             within its validity period and signed by a CA in every member's --peer-trusted-ca-file."
+             within its validity period and signed by a CA in every member's \
+             --peer-trusted-ca-file."
         }
         Kind::UnreliableLinks => {
             "Measure the packet loss between them with ping, and check the load on their links."
