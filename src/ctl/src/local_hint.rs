@@ -82,6 +82,9 @@ fn for_storage(error: &StorageError) -> Option<&'static str> {
     match error {
         StorageError::Io { source, .. } => for_io(source),
         StorageError::NotInitialized { .. } => Some(DATA_DIR),
+        StorageError::Newer { .. } | StorageError::Unsupported { .. } => {
+            Some("Keep the directory, and see docs/operations/upgrades.md")
+        }
         // The other errors already include advice in their messages.
         _ => None,
     }

@@ -25,7 +25,7 @@ use detcd_rpc::http::{HostPolicy, HttpListener, Options};
 use detcd_server::audit::{Audit, Rules};
 use detcd_server::metrics::{Metrics, hex};
 use detcd_server::{
-    Handle, Server, ServerConfig, StartError, StopReason, check_never_followed, empty_member,
+    Handle, Server, ServerConfig, StartError, StopReason, check_supported, empty_member,
     find_cluster,
 };
 use futures::future::{BoxFuture, LocalBoxFuture, OptionFuture};
@@ -254,7 +254,7 @@ async fn prepare(
     };
     let server_config = host.fit(config, server_config).map_err(DaemonError::fatal)?;
 
-    check_never_followed(&*env.disk, &server_config.data_dir).await?;
+    check_supported(&*env.disk, &server_config.data_dir).await?;
     Ok(server_config)
 }
 

@@ -67,7 +67,7 @@ pub use pacing::CheckpointOptions;
 pub use peer_service::PeerService;
 pub use server::{Server, peer_http_service, serve_peers};
 pub use settings::{Limits, MemoryLimit, REQUEST_TIMEOUT_BASE_MS};
-pub use startup::followed::check_never_followed;
+pub use startup::compatibility::check_supported;
 pub use startup::statefulset::{Kubernetes, KubernetesError, StatefulSet, StatefulSetError};
 pub use startup::{server_config::ServerConfig, start_error::StartError};
 pub use transport::batch::{BatchReader, DamagedBatch};

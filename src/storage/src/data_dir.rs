@@ -10,6 +10,9 @@ use crate::wal::Wal;
 use crate::wal::location::{self, WalDir};
 use crate::wal::segment;
 use detcd_env::Disk;
+use detcd_raft::Entry;
+use detcd_state::apply::compatibility::check_entries;
+use detcd_state::apply::operations::FEATURE_VERSION;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -106,6 +109,12 @@ impl DataDir {
             Err(error) if is_full(&error) => Ok(()),
             Err(error) => Err(StorageError::io(&path, "trying to write", error)),
         }
+    }
+
+    /// Checks that this build supports `entries`, which were read from this directory's WAL.
+    pub(crate) fn check_supported(&self, entries: &[Entry]) -> Result<(), StorageError> {
+        check_entries(entries, FEATURE_VERSION)
+            .map_err(|reason| StorageError::Unsupported { path: self.wal_dir(), reason })
     }
 
     /// Whether the directory holds a member, that is, a fully created WAL.

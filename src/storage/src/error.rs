@@ -1,6 +1,7 @@
 //! `StorageError`: storage failures, with advice for the operator.
 
 use detcd_env::{descriptors, platform};
+use detcd_state::apply::compatibility::Unsupported;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -63,7 +64,7 @@ pub enum StorageError {
     /// The file was written by a later version of detcd.
     #[error(
         "{path} has format version {found}, but this binary supports up to version {supported}; \
-         start the newer version that wrote it"
+         use the newer version that wrote it"
     )]
     Newer {
         /// The file.
@@ -72,6 +73,14 @@ pub enum StorageError {
         found: u32,
         /// The highest version that this binary reads.
         supported: u32,
+    },
+    /// The file format is supported, but the contents require a different version of detcd.
+    #[error("{path}: {reason}")]
+    Unsupported {
+        /// The manifest or the WAL directory.
+        path: PathBuf,
+        /// What this binary does not support.
+        reason: Unsupported,
     },
     /// The directory has no log: none was ever created, or its creation was interrupted.
     #[error(
@@ -178,6 +187,11 @@ impl StorageError {
     /// Whether durable data is corrupt or missing.
     pub fn is_damage(&self) -> bool {
         matches!(self, StorageError::Corrupt { .. } | StorageError::Missing { .. })
+    }
+
+    /// Whether the data is intact, but requires a different version of detcd.
+    pub fn is_unsupported(&self) -> bool {
+        matches!(self, StorageError::Newer { .. } | StorageError::Unsupported { .. })
     }
 
     /// The error message without the data loss advice.

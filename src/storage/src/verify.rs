@@ -9,6 +9,8 @@ use crate::vote::VoteFiles;
 use crate::wal::location;
 use crate::wal::replay::{Replayed, replay};
 use detcd_env::Disk;
+use detcd_state::apply::{Position, StateMachine};
+use detcd_state::mvcc::Store;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -27,7 +29,8 @@ pub struct FileReport {
 ///
 /// # Errors
 ///
-/// Fails if the directory can't be read or is in use by a running member.
+/// Fails if the directory can't be read, is in use by a running member, or requires a different
+/// version of detcd.
 pub async fn verify(disk: Arc<dyn Disk>, root: &Path) -> Result<Vec<FileReport>, StorageError> {
     let wal = location::find(&*disk, &root.join("member")).await?;
     if !disk.exists(&wal).await.context(&wal, "looking for")? {
@@ -52,7 +55,8 @@ pub async fn verify(disk: Arc<dyn Disk>, root: &Path) -> Result<Vec<FileReport>,
         };
         let Manifest { applied_index: index, revision, .. } = manifest;
         let what = format!("{name}: entry {index}, revision {revision}");
-        reports.push(FileReport { what, corruption: None });
+        let corruption = verify_sections(&manifest, &checkpoint_dir.join(name)).err();
+        reports.push(FileReport { what, corruption });
 
         for meta in &manifest.files {
             // Manifests share most of their data files.
@@ -73,7 +77,20 @@ pub async fn verify(disk: Arc<dyn Disk>, root: &Path) -> Result<Vec<FileReport>,
         }
         Err(error) => FileReport { what: "log".to_string(), corruption: Some(error) },
     });
+
+    // Reporting a newer file as corrupt would lead the operator to replace intact data.
+    for report in &mut reports {
+        if let Some(error) = report.corruption.take_if(|error| error.is_unsupported()) {
+            return Err(error);
+        }
+    }
     Ok(reports)
+}
+
+/// Decodes the sections of the manifest at `path`, as a starting member does.
+fn verify_sections(manifest: &Manifest, path: &Path) -> Result<(), StorageError> {
+    let state = StateMachine::from_image(Store::new(), Position::default(), &manifest.sections, 1);
+    state.map(drop).map_err(|error| StorageError::corrupt(path, 0, error.to_string()))
 }
 
 /// Reads the log after a checkpoint. A log that has lost its last segments looks complete, so it
@@ -81,6 +98,7 @@ pub async fn verify(disk: Arc<dyn Disk>, root: &Path) -> Result<Vec<FileReport>,
 async fn verify_log(dir: &DataDir, checkpoint: &Manifest) -> Result<Replayed, StorageError> {
     let index = checkpoint.applied_index;
     let log = replay(&**dir.disk(), &dir.wal_dir(), index).await?;
+    dir.check_supported(&log.entries)?;
 
     let votes = VoteFiles::open(dir.disk().clone(), &dir.beside_wal()).await?;
     dir.check_log(&votes).await?;
@@ -117,6 +135,7 @@ mod tests {
     use bytes::Bytes;
     use detcd_env::MemDisk;
     use detcd_raft::HardState;
+    use detcd_state::lease::Lessor;
     use futures::executor::block_on;
 
     async fn member(disk: &Arc<dyn Disk>) {
@@ -143,7 +162,11 @@ mod tests {
         let file = (9, Format::Plain);
         let file = write_file(disk, &dir, file, [record].into_iter(), |_, _| {}).await;
         let files = vec![file.unwrap().unwrap()];
-        let manifest = Manifest { sequence: 3, revision: 2, files, ..Manifest::default() };
+        let state =
+            StateMachine::new(Store::new(), Lessor::new(1), Default::default(), Default::default());
+        let sections = state.image().sections;
+        let manifest =
+            Manifest { sequence: 3, revision: 2, files, sections, ..Manifest::default() };
         manifest.store(&**disk, &data_dir.checkpoint_dir()).await.unwrap();
     }
 

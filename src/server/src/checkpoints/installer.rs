@@ -29,7 +29,7 @@ use detcd_env::recorder;
 use detcd_env::recorder::Transfer as Step;
 use detcd_proto::raftpb::{FetchSnapshotRequest, SnapshotChunk};
 use detcd_raft::{Index, NodeId, SnapshotOffer};
-use detcd_state::apply::{Position, StateMachine, followed, recorded_hash};
+use detcd_state::apply::{Position, StateMachine, compatibility, recorded_hash};
 use detcd_state::mvcc::{Restored, Revision};
 use detcd_storage::data_file::{DataFile, DataFileMeta};
 use detcd_storage::manifest::Manifest;
@@ -505,10 +505,10 @@ async fn fetch(
 /// corrupt.
 async fn into_state(transfer: Transfer, handles: &CheckpointHandles) -> Option<StateMachine> {
     let received = transfer.manifest.expect("transfer should be complete");
-    if let Err(followed) = followed::check_sections(&received.sections) {
-        // Retrying is pointless, because every later snapshot would contain the same unsupported
-        // section.
-        handles.lifecycle.stop(StopReason::Failed(followed.to_string()));
+    let supported = handles.context.settings.feature_version;
+    if let Err(reason) = compatibility::check_sections(&received.sections, supported) {
+        // Retrying is pointless, because every later snapshot would be unsupported too.
+        handles.lifecycle.stop(StopReason::Failed(reason.to_string()));
         return None;
     }
 

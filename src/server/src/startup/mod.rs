@@ -3,10 +3,10 @@
 
 pub(crate) mod adopt;
 pub(crate) mod auto_join;
+pub(crate) mod compatibility;
 mod damaged_log;
 mod etcd_leftovers;
 pub(crate) mod first_state;
-pub(crate) mod followed;
 pub(crate) mod identity;
 pub(crate) mod import_advice;
 pub(crate) mod join;

@@ -17,7 +17,7 @@ use detcd_proto::raftpb;
 use detcd_proto::raftpb::ConfChangeKind;
 use detcd_raft::{Entry, EntryKind, HardState, Loss, Recovered};
 use detcd_state::alarm::Alarms;
-use detcd_state::apply::{Position, StateMachine, recorded_hash, request};
+use detcd_state::apply::{Position, StateMachine, compatibility, recorded_hash, request};
 use detcd_state::lease::Lessor;
 use detcd_state::membership::{Members, cluster_id};
 use detcd_state::mvcc::{Restored, Store};
@@ -89,6 +89,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     let mut votes = VoteFiles::open(env.disk.clone(), &data_dir.beside_wal()).await?;
     let (found, remotes) = open_or_repair(&data_dir, &mut votes, config, env).await?;
     let Found { manifest, files, state, mut wal, mut log } = found;
+    compatibility::check_entries(&log.entries, config.feature_version)?;
     let WalMetadata { cluster_id, member_id } = log.metadata;
     identity::check(config, member_id, &state.members)?;
 
@@ -445,6 +446,8 @@ async fn load(
     config: &ServerConfig,
     hint_files: &HintFiles,
 ) -> Result<StateMachine, StartError> {
+    compatibility::check_sections(&manifest.sections, config.feature_version)?;
+
     let Manifest { revision, compact_revision, .. } = *manifest;
     let restored = Restored { revision, compact_revision };
     let budget = LoadBudget {
@@ -457,14 +460,7 @@ async fn load(
     let applied = Position { index: manifest.applied_index, term: manifest.applied_term };
     let min_ttl = config.lease_ttl_secs_min();
     let state = StateMachine::from_image(store, applied, &manifest.sections, min_ttl);
-    let state = state.map_err(|bad| StartError::Config(bad.to_string()))?;
-
-    let needed = state.members.feature_version();
-    let known = config.feature_version;
-    if needed > known {
-        return Err(StartError::Newer { needed, known });
-    }
-    Ok(state)
+    state.map_err(|bad| StartError::Config(bad.to_string()))
 }
 
 /// Whether the loaded state differs from the state that was checkpointed. All block checksums have

@@ -2,7 +2,7 @@
 
 use crate::data_files::restore::LoadError;
 use crate::settings::KeysDoNotFit;
-use detcd_state::apply::followed::Followed;
+use detcd_state::apply::compatibility::Unsupported;
 use detcd_storage::StorageError;
 
 /// Why a server failed to start. The message is shown to the operator.
@@ -45,20 +45,9 @@ pub enum StartError {
     /// The data directory is etcd's, and can't be converted.
     #[error("{0}")]
     EtcdDataDir(String),
-    /// A later version of detcd has used the data directory.
-    #[error(
-        "the data directory was used by a newer version of detcd (feature version {needed}; this \
-         version supports {known}): start that version again"
-    )]
-    Newer {
-        /// The feature version of the cluster.
-        needed: u32,
-        /// The highest feature version that this build supports.
-        known: u32,
-    },
-    /// The cluster has used `--follow`, which this version lacks.
+    /// The data requires a different version of detcd.
     #[error(transparent)]
-    Followed(#[from] Followed),
+    Unsupported(#[from] Unsupported),
     /// The member previously halted because its log contradicted a peer's.
     #[error("{0}")]
     Halted(String),
@@ -70,18 +59,15 @@ pub enum StartError {
 impl StartError {
     /// Whether the data directory is intact, even though this process can't use it.
     pub fn is_data_intact(&self) -> bool {
-        use StorageError::{Locked, Newer, NoSpace, UnfinishedRestore};
+        use StorageError::{Locked, NoSpace, UnfinishedRestore};
         match self {
             StartError::EtcdDataDir(_)
-            | StartError::Newer { .. }
-            | StartError::Followed(_)
+            | StartError::Unsupported(_)
             | StartError::Halted(_)
             | StartError::Memory(_) => true,
             StartError::Storage(error) => {
-                matches!(
-                    error,
-                    Locked { .. } | Newer { .. } | NoSpace { .. } | UnfinishedRestore { .. }
-                )
+                error.is_unsupported()
+                    || matches!(error, Locked { .. } | NoSpace { .. } | UnfinishedRestore { .. })
             }
             StartError::Config(_)
             | StartError::NoMemberList(_)

@@ -10,7 +10,7 @@ use detcd_raft::{Entry, EntryKind};
 use prost::Message;
 
 /// The checkpoint section that identifies such a cluster.
-pub(super) const SECTION: &str = "migration";
+const SECTION: &str = "migration";
 
 /// The cluster has used `--follow`. The message tells the operator how to proceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -39,7 +39,7 @@ struct MigrationStep {
 /// # Errors
 ///
 /// Returns `Followed` if the entry is a migration step.
-pub fn check_entry(entry: &Entry) -> Result<(), Followed> {
+pub(super) fn check_entry(entry: &Entry) -> Result<(), Followed> {
     let is_step = entry.kind == EntryKind::Normal
         && MigrationStep::decode(entry.data.clone()).is_ok_and(|step| step.encoded.is_some());
     if is_step { Err(Followed) } else { Ok(()) }
@@ -50,6 +50,6 @@ pub fn check_entry(entry: &Entry) -> Result<(), Followed> {
 /// # Errors
 ///
 /// Returns `Followed` if the checkpoint was taken after the first migration step.
-pub fn check_sections(sections: &[(String, Bytes)]) -> Result<(), Followed> {
+pub(super) fn check_sections(sections: &[(String, Bytes)]) -> Result<(), Followed> {
     if sections.iter().any(|(name, _)| name == SECTION) { Err(Followed) } else { Ok(()) }
 }

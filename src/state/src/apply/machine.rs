@@ -57,7 +57,7 @@ pub enum InvalidEntry {
 
 /// An entry that is being applied.
 pub struct Applying {
-    /// The feature version that the operation requires (see `operations`).
+    /// The feature version that the operation requires (see `operations`) or enables.
     pub feature_version: u32,
     position: Position,
     now: Duration,
@@ -297,6 +297,9 @@ impl StateMachine {
             outcome.op = operation.name;
             outcome.touches_data = operation.touches_data;
             feature_version = operation.feature_version;
+            if let Op::ClusterVersion(version) = op {
+                feature_version = feature_version.max(version.feature_version);
+            }
         }
 
         let position = Position { index: entry.index, term: entry.term };

@@ -12,6 +12,7 @@
 //! - `request`: encodes requests as log entries and decodes them.
 //! - `outcome`: an entry's response, watch events and membership change.
 //! - `machine`: `StateMachine` itself.
+//! - `compatibility`: decides whether this build can interpret a checkpoint or an entry.
 //! - `followed`: detects and rejects data from a cluster that has used `--follow`.
 //! - `snapshot`: converts the state machine to and from a checkpoint.
 //! - `buckets`: converts the state machine to and from etcd's database format, for backups.
@@ -20,6 +21,7 @@
 //! response. Any other failure is a bug and panics before replicas can diverge.
 
 pub mod buckets;
+pub mod compatibility;
 pub mod followed;
 pub(crate) mod machine;
 pub mod operations;

@@ -1,7 +1,6 @@
 //! Converts the state machine to and from a checkpoint. The store's records are saved separately,
 //! and everything else is stored in named sections.
 
-use super::followed;
 use super::machine::{Position, StateMachine};
 use crate::alarm::Alarms;
 use crate::auth::stored::StoredAuth;
@@ -23,6 +22,7 @@ const AUTH: &str = "auth";
 /// The state hash, used to verify that a loaded state matches the saved one. Encoded as a 4-byte
 /// hash version followed by the 8-byte hash, both little-endian.
 const HASH: &str = "state-hash";
+pub(super) const KNOWN_SECTIONS: [&str; 5] = [LEASES, MEMBERS, ALARMS, AUTH, HASH];
 
 /// Invariant checks are skipped above this many records and leases, because they would stall a
 /// member started with `cargo run`.
@@ -88,19 +88,18 @@ impl StateMachine {
         }
     }
 
-    /// Builds the state machine from the sections of a checkpoint and the records in `store`.
+    /// Builds the state machine from the sections of a checkpoint and the records in `store`. The
+    /// sections must have passed [`check_sections`](super::compatibility::check_sections).
     ///
     /// # Errors
     ///
-    /// Fails if a section is missing or can't be decoded, or if the cluster has used `--follow`.
+    /// Fails if a section is missing or can't be decoded.
     pub fn from_image(
         store: Store,
         applied: Position,
         sections: &[(String, Bytes)],
         min_ttl_secs: i64,
     ) -> Result<StateMachine, BadSection> {
-        followed::check_sections(sections).map_err(|error| bad(followed::SECTION, error))?;
-
         let lessor = Lessor::restore(min_ttl_secs, section(sections, LEASES)?)
             .map_err(|error| bad(LEASES, error))?;
         let members =

@@ -18,6 +18,8 @@ use crate::varint::Reader;
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_env::Disk;
 use detcd_raft::ConfState;
+use detcd_state::apply::compatibility::check_sections;
+use detcd_state::apply::operations::FEATURE_VERSION;
 use detcd_state::counter::{COUNTER_MAX, is_counter};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -278,6 +280,7 @@ impl Manifest {
     ///
     /// # Errors
     /// Fails if the file cannot be read or decoded, or contains a different sequence number.
+    /// Returns `Unsupported` if its sections require a different version of detcd.
     pub async fn load(
         disk: &dyn Disk,
         dir: &Path,
@@ -293,6 +296,9 @@ impl Manifest {
             let what = format!("file name does not match manifest {}", manifest.sequence);
             return Err(StorageError::corrupt(&path, 0, what));
         }
+
+        check_sections(&manifest.sections, FEATURE_VERSION)
+            .map_err(|reason| StorageError::Unsupported { path, reason })?;
         Ok(manifest)
     }
 

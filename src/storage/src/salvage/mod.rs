@@ -67,7 +67,7 @@ impl Salvage {
     ///
     /// # Errors
     ///
-    /// Fails if a file has a later format version, or can't be read for a reason other than damage.
+    /// Fails if a file requires another version, or can't be read for a reason other than damage.
     pub async fn read(dir: &DataDir, votes: &VoteFiles) -> Result<Option<Salvage>, StorageError> {
         let disk = &**dir.disk();
         let wal_dir = dir.wal_dir();
@@ -106,6 +106,7 @@ impl Salvage {
         let mut log = Log::after(checkpoint.as_ref());
         let Scanned { damage: gaps, end } =
             Scan::run(disk, &wal_dir, names, metadata, |part| log.add(part)).await?;
+        dir.check_supported(&log.entries)?;
         damage.extend(gaps);
         replaced.extend(names.iter().map(|name| wal_dir.join(name.file_name())));
         let mut loss = log.loss();

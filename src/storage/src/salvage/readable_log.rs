@@ -28,7 +28,7 @@ impl ReadableLog {
     ///
     /// # Errors
     ///
-    /// Fails if a file can't be read for a reason other than damage.
+    /// Fails if a file requires another version, or can't be read for a reason other than damage.
     pub async fn read(dir: &DataDir, salvage: &Salvage) -> Result<ReadableLog, StorageError> {
         let checkpoint = salvage.checkpoint.as_ref();
         let base =
@@ -50,6 +50,8 @@ impl ReadableLog {
             Scan::run_on_files(disk, &segments, salvage.metadata, |part| parts.push(part)).await?;
             log.continue_with_replaced(parts);
         }
+
+        dir.check_supported(&log.entries)?;
         Ok(log)
     }
 

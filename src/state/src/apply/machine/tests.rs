@@ -41,6 +41,17 @@ fn expiry(term: Term, id: i64, granted_at: u64) -> Op {
 }
 
 #[test]
+fn raising_the_feature_version_requires_that_version() {
+    let raise = raftpb::ClusterVersion { feature_version: 99, ..Default::default() };
+    let data = request::encode(1, &Identity::Server, Op::ClusterVersion(raise));
+    let entry = Entry { term: 1, index: 1, kind: EntryKind::Normal, data };
+    let state =
+        StateMachine::new(Store::new(), Lessor::new(1), Members::default(), Alarms::default());
+
+    assert_eq!(state.begin(&entry, Duration::ZERO).unwrap().feature_version, 99);
+}
+
+#[test]
 fn negative_lease_id_requires_feature_version() {
     let mut log = Log::new();
     let grant = Op::LeaseGrant(api::LeaseGrantRequest { id: -1, ttl: 60 });
