@@ -1,9 +1,10 @@
 //! Injects crashes at every disk operation, torn sectors and bit flips. Acknowledged data must
-//! survive, and untrustworthy data must be rejected.
+//! survive, and untrustworthy data must be rejected. Also covers files from other releases.
 
 mod checkpoint;
 mod disk;
 mod outcomes;
 mod real;
+mod releases;
 mod salvage;
 mod wal;

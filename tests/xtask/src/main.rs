@@ -26,6 +26,7 @@ cargo xtask ci [--list | STAGE...]       what must hold on every change
 cargo xtask nightly [--list | STAGE...]  the slow checks, and those with many foreign tools
   with --no-skips before the stages, a skipped stage or test is a failure
 cargo xtask release [--image NAME]       makes the files of a release in target/publish
+cargo xtask fixtures VERSION [DIR]       record format fixtures with this build, or DIR's binaries
 cargo xtask sweep [ARGUMENT...]          cargo sim run
 cargo xtask mutants [ARGUMENT...]        cargo sim mutants";
 
@@ -55,6 +56,8 @@ fn run(arguments: &[&str]) -> Result<ExitCode> {
             runner::forward(cmd!(sh, "{xtask} run-release {rest...}").into())?;
         }
         ["run-release", rest @ ..] => Release::parse(&sh, rest)?.make(&sh)?,
+        ["fixtures", version] => record_fixtures(&sh, version, None)?,
+        ["fixtures", version, binaries] => record_fixtures(&sh, version, Some(binaries))?,
         ["sweep", rest @ ..] => runner::forward(cmd!(sh, "cargo sim run {rest...}").into())?,
         ["mutants", rest @ ..] => runner::forward(cmd!(sh, "cargo sim mutants {rest...}").into())?,
         [runner::CHILD, name] => {
@@ -66,6 +69,14 @@ fn run(arguments: &[&str]) -> Result<ExitCode> {
         _ => return Err(format!("the commands are\n{USAGE}").into()),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Records `tests/fixtures/VERSION` with the binaries in a directory, or with this build.
+fn record_fixtures(sh: &Shell, version: &str, binaries: Option<&str>) -> Result {
+    let record = cmd!(sh, "cargo test --test durability record_fixtures -- --ignored --nocapture")
+        .env("DETCD_FIXTURE_VERSION", version)
+        .envs(binaries.map(|dir| ("DETCD_FIXTURE_BINARIES", dir)));
+    runner::forward(record.into())
 }
 
 /// Runs the named stages of a set, or all of them.

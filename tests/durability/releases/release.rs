@@ -1,0 +1,154 @@
+//! `Release`: one version's binaries, and the state that they read from a fixture.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use detcd_env::RealDisk;
+use detcd_proto::raftpb::peer_client::PeerClient;
+use detcd_proto::raftpb::{PeerHeader, StateHashRequest};
+use detcd_storage::{Replayed, WalMetadata, replay_rest};
+use futures::executor::block_on;
+use harness::{Cluster, Run, binary, http};
+use serde_json::{Value, json};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+/// Keeps the fixtures' IDs distinct from those of other tests, which may reuse their ports.
+pub(super) const CLUSTER_TOKEN: &str = "--initial-cluster-token=fixture";
+
+/// The paths of one version's binaries.
+pub(super) struct Release {
+    pub(super) detcd: PathBuf,
+    pub(super) detcdctl: PathBuf,
+    detcdutl: PathBuf,
+}
+
+impl Release {
+    pub(super) fn current() -> Release {
+        Release {
+            detcd: env!("CARGO_BIN_EXE_detcd").into(),
+            detcdctl: binary("detcdctl").into(),
+            detcdutl: binary("detcdutl").into(),
+        }
+    }
+
+    pub(super) fn in_dir(dir: &Path) -> Release {
+        Release {
+            detcd: dir.join("detcd"),
+            detcdctl: dir.join("detcdctl"),
+            detcdutl: dir.join("detcdutl"),
+        }
+    }
+
+    /// Verifies a packed data directory and starts a member on it. Returns its contents, member ID
+    /// and state hash.
+    pub(super) fn read_data_dir(&self, tarball: &Path) -> Value {
+        let mut cluster = Cluster::prepare(&self.detcd, 1, &[]).unwrap();
+        let dir = &cluster.members[0].dir;
+        unpack(tarball, dir);
+        Command::new(&self.detcdutl).args(["verify", "--data-dir"]).arg(dir).run_ok();
+        let log = block_on(replay_rest(&RealDisk::blocking(), &dir.join("member/wal"))).unwrap();
+
+        start(&mut cluster);
+        let mut state = contents(&cluster.members[0].client_url);
+        state["member_id"] = format!("{:x}", log.metadata.member_id).into();
+        state["state_hash"] = state_hash(&cluster.members[0].peer_url, &log);
+        state
+    }
+
+    /// Restores the latest revision of a packed archive as a new cluster, and returns its contents.
+    pub(super) fn read_archive(&self, tarball: &Path) -> Value {
+        let mut cluster = Cluster::prepare(&self.detcd, 1, &[]).unwrap();
+        let dir = &cluster.members[0].dir;
+        let archive = dir.with_file_name("archive");
+        let snapshot = dir.with_file_name("snapshot.db");
+        unpack(tarball, &archive);
+
+        Command::new(&self.detcdctl)
+            .args(["archive", "restore"])
+            .args([&archive, &snapshot])
+            .run_ok();
+        self.restore(&snapshot, dir);
+
+        start(&mut cluster);
+        contents(&cluster.members[0].client_url)
+    }
+
+    /// Restores a snapshot into the data directory of a single-member cluster.
+    pub(super) fn restore(&self, snapshot: &Path, dir: &Path) {
+        Command::new(&self.detcdutl)
+            .args(["snapshot", "restore", "--name=m0", CLUSTER_TOKEN])
+            .arg("--initial-cluster=m0=http://127.0.0.1:1")
+            .arg("--initial-advertise-peer-urls=http://127.0.0.1:1")
+            .arg(snapshot)
+            .arg("--data-dir")
+            .arg(dir)
+            .run_ok();
+    }
+}
+
+/// Extracts a fixture into a new directory.
+pub(crate) fn unpack(tarball: &Path, dir: &Path) {
+    fs::create_dir(dir).unwrap();
+    Command::new("tar").arg("-xzmf").arg(tarball).arg("-C").arg(dir).run_ok();
+}
+
+/// Starts the only member of a cluster.
+pub(super) fn start(cluster: &mut Cluster) {
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
+}
+
+/// Reads the keys, history hash, leases, users and roles through the JSON gateway.
+fn contents(url: &str) -> Value {
+    let login = post(url, "", "auth/authenticate", json!({"name": "root", "password": "secret"}));
+    let token = login["token"].as_str().unwrap();
+
+    let all = BASE64_STANDARD.encode([0]);
+    let mut leases = post(url, token, "lease/leases", json!({}))["leases"].take();
+    leases.as_array_mut().unwrap().sort_by_key(Value::to_string);
+    for lease in leases.as_array_mut().unwrap() {
+        *lease = post(url, token, "lease/timetolive", json!({"ID": lease["ID"], "keys": true}));
+        // The remaining time differs between runs.
+        lease.as_object_mut().unwrap().remove("TTL");
+    }
+
+    json!({
+        "keys": post(url, token, "kv/range", json!({"key": all, "range_end": all})),
+        "history": post(url, token, "maintenance/hashkv", json!({})),
+        "leases": leases,
+        "auth": post(url, token, "auth/status", json!({})),
+        "users": post(url, token, "auth/user/list", json!({})),
+        "role": post(url, token, "auth/role/get", json!({"role": "reader"})),
+    })
+}
+
+/// Sends a request that must succeed, and returns the response without its header.
+fn post(url: &str, token: &str, rpc: &str, body: Value) -> Value {
+    let mut request = http::Request::post(url, &format!("/v3/{rpc}")).body(body.to_string());
+    if !token.is_empty() {
+        request = request.header("Authorization", token);
+    }
+    let response = request.send().unwrap();
+    assert_eq!(response.status, 200, "{rpc}: {}", response.body);
+
+    let mut fields: Value = serde_json::from_str(&response.body).unwrap();
+    fields.as_object_mut().unwrap().remove("header");
+    fields
+}
+
+/// Asks a member for the hash of the state that it recovered from `log` and its checkpoint.
+#[tokio::main(flavor = "current_thread")]
+async fn state_hash(peer_url: &str, log: &Replayed) -> Value {
+    // The first new entry is the leader's empty one. Later entries change the member's client URLs.
+    let index = log.last_index + 1;
+    let WalMetadata { cluster_id, member_id } = log.metadata;
+    let header = Some(PeerHeader { cluster_id, to: member_id, ..PeerHeader::default() });
+
+    let mut peer = PeerClient::connect(peer_url.to_string()).await.unwrap();
+    let response = peer.state_hash(StateHashRequest { header, index }).await.unwrap().into_inner();
+
+    assert_eq!(response.index, index, "the member should have applied this entry");
+    json!({"index": index, "version": response.version, "hash": format!("{:016x}", response.hash)})
+}
