@@ -7,4 +7,5 @@ mod outcomes;
 mod real;
 mod releases;
 mod salvage;
+mod versions;
 mod wal;

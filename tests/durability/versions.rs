@@ -1,0 +1,172 @@
+//! The server and the offline tools all reject a data directory from a newer release, and none of
+//! them treats it as corrupt.
+
+use crate::releases::{fixtures, unpack};
+use bytes::Bytes;
+use detcd_env::RealDisk;
+use detcd_proto::raftpb::ClusterVersion;
+use detcd_raft::{Entry, EntryKind};
+use detcd_state::apply::operations::FEATURE_VERSION;
+use detcd_state::apply::recorded_members;
+use detcd_state::apply::request::{self, Op};
+use detcd_state::auth::Identity;
+use detcd_storage::manifest::Manifest;
+use detcd_storage::{Wal, WalBatch, WalOptions};
+use futures::executor::block_on;
+use harness::{Cluster, Output, Run, detcdutl};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const NEWER: u32 = FEATURE_VERSION + 1;
+
+/// A stopped member with a checkpoint and later WAL entries.
+struct Member {
+    cluster: Cluster,
+    dir: PathBuf,
+}
+
+impl Member {
+    fn new() -> Member {
+        let cluster = Cluster::prepare(Path::new(env!("CARGO_BIN_EXE_detcd")), 1, &[]).unwrap();
+        let dir = cluster.members[0].dir.clone();
+        unpack(&fixtures().join("0.6.0/killed.tar.gz"), &dir);
+        Member { cluster, dir }
+    }
+
+    /// Stores a copy of the newest manifest in which the section `name` is added or replaced.
+    fn set_section(&self, name: &str, contents: impl FnOnce(&Manifest) -> Bytes) {
+        let disk = RealDisk::blocking();
+        let dir = self.dir.join("member/runs");
+        let newest = block_on(Manifest::sequences(&disk, &dir)).unwrap()[0];
+        let mut manifest = block_on(Manifest::load(&disk, &dir, newest)).unwrap();
+
+        let contents = contents(&manifest);
+        manifest.sections.retain(|(other, _)| other != name);
+        manifest.sections.push((name.to_string(), contents));
+        manifest.sequence += 1;
+        block_on(manifest.store(&disk, &dir)).unwrap();
+    }
+
+    /// The contents of the vote files, WAL segments, manifests and data files.
+    fn files(&self) -> BTreeMap<PathBuf, Vec<u8>> {
+        let dirs = ["member", "member/wal", "member/runs"];
+        let entries = dirs.iter().flat_map(|dir| fs::read_dir(self.dir.join(dir)).unwrap());
+        let paths = entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
+        paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
+    }
+
+    fn run_tool(&self, line: &str) -> Output {
+        detcdutl().args(line.split(' ')).arg(&self.dir).current_dir(&self.dir).run()
+    }
+
+    fn assert_rejected(mut self, reason: &str) {
+        let before = self.files();
+
+        for line in [
+            "verify --data-dir",
+            "salvage --backup backup.db --data-dir",
+            "salvage --write --data-dir",
+            "triage",
+        ] {
+            let output = self.run_tool(line);
+            assert!(!output.status.success() && output.stderr.contains(reason), "{line}: {output}");
+            assert!(!output.combined().to_lowercase().contains("corrupt"), "{line}: {output}");
+        }
+
+        self.cluster.spawn(0).unwrap();
+        let status = self.cluster.wait_exit(0, TIMEOUT).unwrap().expect("member should exit");
+        let log = self.cluster.log(0).unwrap();
+        assert!(!status.success() && log.contains(reason), "{log}");
+        // Bitnami's image deletes the data directory after a `fatal` log line.
+        assert!(!log.contains("fatal"), "{log}");
+
+        assert!(self.files() == before, "the files have changed");
+    }
+}
+
+#[test]
+fn newer_feature_version_in_a_checkpoint_is_rejected() {
+    let member = Member::new();
+    member.set_section("members", |manifest| {
+        let mut members = recorded_members(&manifest.sections).unwrap();
+        members.raise_feature_version(NEWER);
+        members.encode().into()
+    });
+
+    member.assert_rejected(&format!("feature version {NEWER}"));
+}
+
+#[test]
+fn newer_feature_version_in_the_wal_is_rejected() {
+    let member = Member::new();
+    let disk = Arc::new(RealDisk::blocking());
+    let dir = member.dir.join("member/wal");
+    let (mut wal, log) = block_on(Wal::open(disk, &dir, 0, WalOptions::default())).unwrap();
+
+    let raise = ClusterVersion { feature_version: NEWER, ..ClusterVersion::default() };
+    let entry = Entry {
+        term: log.hard_state.term,
+        index: wal.last_index() + 1,
+        kind: EntryKind::Normal,
+        data: request::encode(1, &Identity::Server, Op::ClusterVersion(raise)),
+    };
+    block_on(wal.append(&[WalBatch { entries: vec![entry], ..WalBatch::default() }])).unwrap();
+    drop(wal);
+
+    member.assert_rejected(&format!("feature version {NEWER}"));
+}
+
+#[test]
+fn newer_format_version_of_any_file_is_rejected() {
+    for extension in ["manifest", "run", "wal", "0"] {
+        let member = Member::new();
+        let mut files = member.files().into_iter();
+        let (path, mut bytes) =
+            files.rfind(|(path, _)| path.extension() == Some(extension.as_ref())).unwrap();
+
+        bytes[8] = 99;
+        // The offset of the checksum, and the bytes after it that it also covers.
+        let (crc_at, rest) = match extension {
+            "manifest" => (bytes.len() - 4, 0..0),
+            "run" => (12, 16..64),
+            "wal" => (508, 0..0),
+            _vote_file => (104, 0..0),
+        };
+        let crc = crc32c::crc32c(&[&bytes[..crc_at], &bytes[rest]].concat());
+        bytes[crc_at..][..4].copy_from_slice(&crc.to_le_bytes());
+        fs::write(path, bytes).unwrap();
+
+        member.assert_rejected("format version 99");
+    }
+}
+
+#[test]
+fn unknown_required_section_is_rejected() {
+    let member = Member::new();
+    member.set_section("quotas", |_| Bytes::new());
+
+    member.assert_rejected("unknown checkpoint section");
+}
+
+#[test]
+fn unknown_optional_section_is_skipped() {
+    let mut member = Member::new();
+    member.set_section("optional-statistics", |_| "anything".into());
+
+    member.run_tool("verify --data-dir").into_result().unwrap();
+    member.cluster.spawn(0).unwrap();
+    member.cluster.wait_ready(0, TIMEOUT).unwrap();
+}
+
+#[test]
+fn verify_reports_a_malformed_section() {
+    let member = Member::new();
+    member.set_section("leases", |_| Bytes::new());
+
+    let output = member.run_tool("verify --data-dir");
+    assert!(!output.status.success() && output.stdout.contains("lease encoding"), "{output}");
+}
