@@ -3,6 +3,7 @@
 
 mod checkpoint;
 mod disk;
+mod forged_wal;
 mod outcomes;
 mod real;
 mod releases;

@@ -110,7 +110,8 @@ impl Vote {
             });
         }
 
-        if ![sequence, term, last_term, last_index, segment, offset].into_iter().all(is_counter) {
+        let counters = [sequence, term, last_term, last_index, segment, offset];
+        if member_id == 0 || !counters.into_iter().all(is_counter) {
             return Ok(None);
         }
 

@@ -365,9 +365,6 @@ impl Applier {
     /// `None`, because skipping it would make the member diverge.
     fn begin(&self, entry: &Entry, state: &StateMachine, now: Duration) -> Option<Applying> {
         let Entry { index, term, .. } = *entry;
-        let applied = state.applied();
-        debug_assert!(term >= applied.term, "entry {index} of term {term} follows {applied:?}");
-
         let checksum = crc32c::crc32c(&entry.data);
         self.context.recorder.record(&recorder::Event::Committed { index, term, checksum });
         if entry.kind == EntryKind::Normal {

@@ -50,7 +50,7 @@ pub enum InvalidEntry {
     /// The entry is a `--follow` migration step.
     #[error(transparent)]
     Followed(#[from] Followed),
-    /// A ConfChange entry can't be decoded.
+    /// A membership change can't be decoded, or has an invalid kind.
     #[error("not a valid membership change")]
     BadConfChange,
 }
@@ -280,6 +280,14 @@ impl StateMachine {
                     followed::check_entry(entry)?;
                     return Err(InvalidEntry::UnknownOperation);
                 };
+                // Any other kind would change the voters without a ConfChange entry. An update
+                // without a member, which earlier versions could log, fails harmlessly in apply.
+                if let Op::MemberUpdate(change) = &op
+                    && change.member.is_some()
+                    && change.kind() != raftpb::ConfChangeKind::Update
+                {
+                    return Err(InvalidEntry::BadConfChange);
+                }
                 (request.id, who, Work::Op(op))
             }
             EntryKind::ConfChange => {

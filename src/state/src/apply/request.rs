@@ -104,9 +104,10 @@ pub fn encode_conf_change(change: &raftpb::ConfChange) -> Bytes {
     Bytes::from(change.encode_to_vec())
 }
 
-/// Decodes a ConfChange log entry, or returns `None` if the bytes are invalid.
+/// Decodes a ConfChange log entry, or returns `None` if the bytes or the kind are invalid.
 pub fn try_decode_conf_change(data: &Bytes) -> Option<raftpb::ConfChange> {
-    raftpb::ConfChange::decode(data.clone()).ok()
+    let change = raftpb::ConfChange::decode(data.clone()).ok()?;
+    ConfChangeKind::is_valid(change.kind).then_some(change)
 }
 
 /// Converts a membership change to the corresponding Raft configuration change. Returns `None` for

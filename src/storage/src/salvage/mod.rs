@@ -22,6 +22,7 @@ use crate::salvage::scan::{Part, Scan, Scanned};
 use crate::set_aside::SetAside;
 use crate::vote::{Vote, VoteFiles};
 use crate::wal::frame::Record;
+use crate::wal::replay::check_terms;
 use crate::wal::segment::{self, SegmentName, WalMetadata};
 use crate::wal::{Wal, WalBatch, WalOptions};
 use detcd_env::Disk;
@@ -110,6 +111,15 @@ impl Salvage {
         damage.extend(gaps);
         replaced.extend(names.iter().map(|name| wal_dir.join(name.file_name())));
         let mut loss = log.loss();
+
+        // Either of the two terms may be the wrong one, so drop both entries. The log's last term
+        // is then no reliable measure of the loss.
+        if let Err(error) = check_terms(log.base.term, &log.entries) {
+            damage.push(error.to_string());
+            log.entries.retain(|entry| entry.index + 1 < error.index);
+            log.commit = log.commit.min(log.end().index);
+            loss = Loss::Unknown;
+        }
 
         // A manifest's membership is correct even if its data files are corrupt, but a gap in the
         // log may hide a later membership change.

@@ -376,7 +376,7 @@ impl Reader {
         Err(StorageError::missing(dir, what))
     }
 
-    /// Checks that no committed entry is missing, and returns the result of the replay.
+    /// Checks that terms never decrease and no committed entry is missing, and returns the result.
     fn finish(
         self,
         dir: &Path,
@@ -393,8 +393,11 @@ impl Reader {
                 self.checkpoint_index
             );
             assert!(first + (count - 1) == last, "{count} entries from {first} to {last}");
-            debug_assert!(self.entries.is_sorted_by_key(|entry| entry.term), "term regressed");
         }
+
+        let entries = self.covered.entries.iter().chain(&self.entries);
+        check_terms(self.base.term.unwrap_or(0), entries)
+            .map_err(|error| StorageError::corrupt(dir, 0, error.to_string()))?;
 
         // Committed entries were durable. If one is missing, the log has lost data.
         let held = self.last_index.max(self.checkpoint_index);
@@ -422,6 +425,29 @@ impl Reader {
             repaired: self.repaired,
         })
     }
+}
+
+/// An entry whose term is lower than its predecessor's, which Raft never writes.
+#[derive(Debug, thiserror::Error)]
+#[error("entry {index} has term {term}, but follows an entry of term {previous_term}")]
+pub(crate) struct TermDecreased {
+    pub(crate) index: u64,
+    term: u64,
+    previous_term: u64,
+}
+
+/// Checks the terms of `entries`, which follow an entry of `previous_term`.
+pub(crate) fn check_terms<'a>(
+    mut previous_term: u64,
+    entries: impl IntoIterator<Item = &'a Entry>,
+) -> Result<(), TermDecreased> {
+    for &Entry { index, term, .. } in entries {
+        if term < previous_term {
+            return Err(TermDecreased { index, term, previous_term });
+        }
+        previous_term = term;
+    }
+    Ok(())
 }
 
 /// Classifies the data after the last valid batch. Returns `None` if the log ends cleanly, or a

@@ -150,7 +150,10 @@ impl SegmentHeader {
         }
         let [sequence, first_index, cluster_id, member_id, term, vote, commit, batch] = numbers;
         let name = SegmentName { sequence, first_index };
-        if !name.is_in_range() || ![term, commit, batch].into_iter().all(is_counter) {
+        if member_id == 0
+            || !name.is_in_range()
+            || ![term, commit, batch].into_iter().all(is_counter)
+        {
             return Err(StorageError::corrupt(path, 0, "header field is out of range"));
         }
 
