@@ -247,10 +247,17 @@ mod tests {
         assert_eq!(warnings, ["ETCD_NAME is ignored: --name is given", unknown]);
     }
 
+    /// Mostly real flags, because parsing stops at the first unknown one.
+    fn argument() -> impl Strategy<Value = String> {
+        let real = ("--?", 0..FLAGS.len(), "(=(true|[0-9]{1,3}|.{0,4}))?")
+            .prop_map(|(dashes, index, value)| format!("{dashes}{}{value}", FLAGS[index].name));
+        prop_oneof![4 => real, 1 => "-{0,2}[a-z-]{0,12}=?.{0,4}"]
+    }
+
     proptest! {
         #[test]
         fn arbitrary_command_lines_do_not_panic(
-            args in prop::collection::vec("-{0,2}[a-z-]{0,12}=?.{0,4}", 0..6),
+            args in prop::collection::vec(argument(), 0..6),
         ) {
             // This only checks that there is no panic. The tests above check the results.
             let read = parse(&args.iter().map(String::as_str).collect::<Vec<_>>());

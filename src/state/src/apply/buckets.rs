@@ -516,13 +516,58 @@ mod tests {
         }
 
         #[test]
-        fn no_item_makes_the_decoder_panic(
-            bucket in prop::sample::select(&["lease", "alarm", "auth", "meta", "members"][..]),
-            key: Vec<u8>, value: Vec<u8>,
+        fn mutated_item_does_not_cause_a_panic(
+            (bucket, key, value) in prop::sample::select(valid_items()),
+            edits in prop::collection::vec(any::<(prop::sample::Index, u8)>(), 1..3),
+            cut: prop::sample::Index,
         ) {
-            drop(decode_record(&key, &Bytes::from(value.clone())));
-            drop(Decoded::new().take(bucket.as_bytes(), key.into(), value.into()));
+            prop_assert_eq!(decode_item(bucket, &key, &value), Ok(()));
+
+            let mut item = [&key[..], &value].concat();
+            for (index, byte) in edits {
+                *index.get_mut(&mut item) = byte;
+            }
+            let (key, value) = item.split_at(key.len());
+
+            drop(decode_item(bucket, key, value));
+            drop(decode_item(bucket, &key[..cut.index(key.len())], value));
+            drop(decode_item(bucket, key, &value[..cut.index(value.len() + 1)]));
         }
+    }
+
+    /// The bucket, key and value of several kinds of item.
+    fn valid_items() -> Vec<(&'static str, Vec<u8>, Vec<u8>)> {
+        let (revision, len) = stored_key(5, 0, false);
+        let kv = KeyValue {
+            key: text("k"),
+            create_revision: 2,
+            mod_revision: 5,
+            version: 2,
+            ..KeyValue::default()
+        };
+        let lease = Lease { id: 7, ttl: 60, ..Lease::default() };
+        let alarm = AlarmMember { member_id: 1, alarm: AlarmType::Nospace.into() };
+        vec![
+            ("key", revision[..len].to_vec(), kv.encode_to_vec()),
+            ("lease", encode_u64(7).to_vec(), lease.encode_to_vec()),
+            ("alarm", alarm.encode_to_vec(), Vec::new()),
+            ("auth", b"authRevision".to_vec(), encode_u64(3).to_vec()),
+            ("meta", b"consistent_index".to_vec(), encode_u64(9).to_vec()),
+            ("meta", b"finishedCompactRev".to_vec(), revision[..len].to_vec()),
+        ]
+    }
+
+    /// Decodes an item as a restore does.
+    fn decode_item(bucket: &str, key: &[u8], value: &[u8]) -> Result<(), BucketError> {
+        let value = Bytes::copy_from_slice(value);
+        if bucket == KEY {
+            return decode_record(key, &value).map(drop);
+        }
+
+        let mut decoded = Decoded::new();
+        decoded.take(bucket.as_bytes(), Bytes::copy_from_slice(key), value)?;
+        decoded.lessor()?;
+        decoded.auth_revision().map(drop)
     }
 
     #[test]

@@ -206,6 +206,7 @@ fn parse(mut bytes: &[u8]) -> Option<FreshLog> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use proptest::sample::Index;
 
     fn frame(kind: i64, data: Vec<u8>) -> Vec<u8> {
         let record = Record { kind, crc: 0, data }.encode_to_vec();
@@ -253,8 +254,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parser_does_not_panic_on_arbitrary_input(bytes: Vec<u8>) {
-            let _read = parse(&bytes);
+        fn mutated_log_does_not_cause_a_panic(
+            edits in prop::collection::vec((any::<Index>(), any::<u8>()), 1..4),
+            cut: Index,
+        ) {
+            let mut bytes = log(&[(1, 1), (1, 1)], (1, 7, 2));
+            prop_assert!(parse(&bytes).is_some());
+            for (index, byte) in edits {
+                *index.get_mut(&mut bytes) = byte;
+            }
+
+            drop(parse(&bytes));
+            drop(parse(&bytes[..cut.index(bytes.len())]));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::reader::Database;
 use super::writer::{Payload, Plan, Writer};
-use super::{BRANCH, BboltError, LEAF, PAGE_BYTES, PAGE_HEADER_BYTES, u64_at};
+use super::{BRANCH, BboltError, LEAF, META_BYTES, PAGE_BYTES, PAGE_HEADER_BYTES, fnv1a, u64_at};
 use detcd_env::{Disk, File, MemDisk};
 use futures::executor::{block_on, block_on_stream};
 use proptest::collection::btree_map;
@@ -209,9 +209,43 @@ proptest! {
         bytes.truncate(cut.index(bytes.len()));
         drop(read(bytes));
     }
+}
 
+/// Recomputes the checksums of both meta pages.
+fn seal(bytes: &mut [u8]) {
+    for page in bytes.chunks_mut(PAGE_BYTES).take(2) {
+        let meta = &mut page[PAGE_HEADER_BYTES..][..META_BYTES];
+        let (fields, checksum) = meta.split_at_mut(META_BYTES - 8);
+        checksum.copy_from_slice(&fnv1a(fields).to_le_bytes());
+    }
+}
+
+proptest! {
+    /// Uniform mutations mostly hit values, so these target the start of each page, which holds the
+    /// meta fields or the first item headers.
     #[test]
-    fn reader_does_not_panic_on_arbitrary_input(bytes: Vec<u8>) {
+    fn mutated_headers_do_not_cause_a_panic(
+        edits in prop::collection::vec(
+            (
+                any::<prop::sample::Index>(),
+                0..PAGE_HEADER_BYTES + META_BYTES,
+                prop_oneof![0..8_u8, Just(0xff), any::<u8>()],
+            ),
+            1..4,
+        ),
+    ) {
+        let small = Items::from([(vec![1], vec![2])]);
+        let branched = (0..30).map(|n| (vec![n], vec![n; 300])).collect();
+        let mut bytes = write(&[small, branched]);
+        seal(&mut bytes);
+        prop_assert!(read(bytes.clone()).is_ok());
+
+        let page_count = bytes.len() / PAGE_BYTES;
+        for (page, offset, byte) in edits {
+            bytes[page.index(page_count) * PAGE_BYTES + offset] = byte;
+        }
+        seal(&mut bytes);
+
         drop(read(bytes));
     }
 }
