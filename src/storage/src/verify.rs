@@ -159,7 +159,7 @@ mod tests {
             value: Bytes::from(vec![7; 100]),
         };
         let dir = data_dir.checkpoint_dir();
-        let file = (9, Format::Plain);
+        let file = (9, Format::Compressed);
         let file = write_file(disk, &dir, file, [record].into_iter(), |_, _| {}).await;
         let files = vec![file.unwrap().unwrap()];
         let state =

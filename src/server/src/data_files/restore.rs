@@ -267,7 +267,8 @@ mod tests {
             let dir = PathBuf::from("/runs");
             let disk: Arc<dyn Disk> = Arc::new(memory.clone());
             disk.create_dir_all(&dir).await.unwrap();
-            let written = write_file(&disk, &dir, (id, Format::Plain), records(), |_, _| {}).await;
+            let written =
+                write_file(&disk, &dir, (id, Format::Compressed), records(), |_, _| {}).await;
             written.unwrap().expect("there are records");
             let file = Arc::new(DataFile::open(&*disk, &dir, id).await.unwrap());
             assert_eq!(hint_file::list(&*disk, &dir).await.unwrap(), BTreeSet::new());
@@ -291,7 +292,7 @@ mod tests {
         async fn rewrite(&self, keep: fn(&Record) -> bool) -> Result<(), StorageError> {
             let hints = hint_file::open(&self.disk, &self.dir, &self.file).await.unwrap();
             let writer =
-                DataFileWriter::new(Arc::new(self.disk.clone()), &self.dir, 9, Format::Plain)
+                DataFileWriter::new(Arc::new(self.disk.clone()), &self.dir, 9, Format::Compressed)
                     .await?;
             let mut pace = Pace::new(Arc::new(ManualClock::new()));
             hint_file::rewrite(writer, &self.file, &hints, keep, &mut pace).await?;

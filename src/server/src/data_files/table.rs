@@ -326,7 +326,7 @@ mod tests {
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
         disk.create_dir_all(dir).await.unwrap();
         let written =
-            write_file(&disk, dir, (1, Format::Plain), records.into_iter(), |_, _| {}).await;
+            write_file(&disk, dir, (1, Format::Compressed), records.into_iter(), |_, _| {}).await;
         written.unwrap().expect("there are records");
         let file = DataFile::open(&*disk, dir, 1).await.unwrap();
         Arc::new(DataFileTable::new(vec![file]))
@@ -376,7 +376,8 @@ mod tests {
         // Each value fills a block, and a block is larger than the cache.
         const LAST: i64 = 21;
         let disk = MemDisk::new();
-        let values: Vec<Bytes> = (2..=LAST).map(|main| vec![main as u8; 5000].into()).collect();
+        let length = Format::Compressed.block_bytes();
+        let values: Vec<Bytes> = (2..=LAST).map(|main| vec![main as u8; length].into()).collect();
         let records = (2..).zip(&values).map(|(main, value)| record(main, value.clone()));
         let table = table_of(&disk, records.collect()).await;
         let restored = Restored { revision: LAST, compact_revision: -1 };
@@ -390,7 +391,8 @@ mod tests {
         // A corrupt block must not be fetched repeatedly.
         let path = Path::new("/runs").join(file_name(1));
         let mut bytes = disk.contents(&path).unwrap();
-        bytes[50_000] ^= 1;
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
         disk.set_contents(&path, bytes);
         let (read, _) = read_all(&table, &store, LAST).await;
         assert_eq!(read, Err(Error::Unreadable));
@@ -420,7 +422,7 @@ mod tests {
         let dir = Path::new("/runs");
         disk.create_dir_all(dir).await.unwrap();
         let records = [record(main, vec![0; 1000])].into_iter();
-        write_file(&disk, dir, (id, Format::Plain), records, |_, _| {}).await.unwrap();
+        write_file(&disk, dir, (id, Format::Compressed), records, |_, _| {}).await.unwrap();
         table.open(DataFile::open(&*disk, dir, id).await.unwrap());
     }
 

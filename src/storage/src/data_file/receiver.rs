@@ -152,15 +152,16 @@ mod tests {
     #[test]
     fn receives_data_file_in_chunks() {
         let sender = disk();
-        let file = write_file(&sender, dir(), (6, Format::Plain), (1..900).map(record), |_, _| {});
+        let file =
+            write_file(&sender, dir(), (6, Format::Compressed), (1..900).map(record), |_, _| {});
         let meta = block_on(file).unwrap().unwrap();
         let file = block_on(DataFile::open(&*sender, dir(), 6)).unwrap();
         let disk = disk();
         let send = |corrupt: bool| {
             let mut receiver = block_on(DataFileReceiver::new(disk.clone(), dir(), meta))?;
             while receiver.received() < meta.bytes {
-                let mut piece = block_on(file.piece(receiver.received(), 10_000))?.to_vec();
-                if corrupt && receiver.received() == 30_000 {
+                let mut piece = block_on(file.piece(receiver.received(), 1000))?.to_vec();
+                if corrupt && receiver.received() == 3000 {
                     piece[5] ^= 1;
                 }
                 block_on(receiver.push(piece.into()))?;

@@ -515,16 +515,16 @@ mod tests {
         let (_, disk) = disk();
         let written = records(1..3000, 300);
         let data_file =
-            write_file(&disk, dir(), (4, Format::Plain), written.iter().cloned(), |_, _| {});
+            write_file(&disk, dir(), (4, Format::Compressed), written.iter().cloned(), |_, _| {});
         block_on(data_file).unwrap().unwrap();
         let data_file = open(&disk, 4);
         let positions: Vec<ValuePosition> =
             scanned(&data_file).iter().map(|stored| stored.position).collect();
         let file = block_on(disk.open(&dir().join(file_name(4)))).unwrap();
-        let rotten = positions[1500];
+        let middle = data_file.meta().bytes / 2;
         let mut byte = [0];
-        block_on(file.read_at(rotten.offset, &mut byte)).unwrap();
-        block_on(file.write_at(rotten.offset, &[byte[0] ^ 1])).unwrap();
+        block_on(file.read_at(middle, &mut byte)).unwrap();
+        block_on(file.write_at(middle, &[byte[0] ^ 1])).unwrap();
         let mut read_ahead = ReadAhead::default();
         let mut unread = 0;
         for (position, record) in positions.iter().zip(&written) {
@@ -554,8 +554,13 @@ mod tests {
     #[test]
     fn empty_input_creates_no_file() {
         let (_, disk) = disk();
-        let none =
-            block_on(write_file(&disk, dir(), (1, Format::Plain), std::iter::empty(), |_, _| {}));
+        let none = block_on(write_file(
+            &disk,
+            dir(),
+            (1, Format::Compressed),
+            std::iter::empty(),
+            |_, _| {},
+        ));
         assert_eq!(none.unwrap(), None);
         assert_eq!(block_on(disk.list(dir())).unwrap(), Vec::<String>::new());
     }
@@ -674,7 +679,8 @@ mod tests {
             let mut written = records(1..4, 30);
             edit(&mut written[1]);
             let written = written.into_iter();
-            block_on(write_file(&disk, dir(), (1, Format::Plain), written, |_, _| {})).unwrap();
+            block_on(write_file(&disk, dir(), (1, Format::Compressed), written, |_, _| {}))
+                .unwrap();
 
             let file = open(&disk, 1);
             assert!(block_on(verify_file(&file)).is_err_and(|error| error.is_damage()));
@@ -707,7 +713,7 @@ mod tests {
         let file = write_file(
             &disk,
             dir(),
-            (1, Format::Plain),
+            (1, Format::Compressed),
             records(1..9000, 300).into_iter(),
             |_, _| {},
         );
