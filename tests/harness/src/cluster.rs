@@ -5,7 +5,7 @@
 use crate::command::wait_for_exit;
 use crate::connection_threads::ConnectionThreads;
 use crate::forwarder::Forwarder;
-use crate::{Wait, free_ports, retry_async, scratch_dir};
+use crate::{Run, Wait, free_ports, retry_async, scratch_dir};
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
@@ -378,10 +378,10 @@ impl Cluster {
     /// Sends a signal, such as `-HUP`, to one member.
     ///
     /// # Errors
-    /// Fails if `kill` cannot be run. Its exit status is ignored.
+    /// Fails if `kill` cannot be run or reports an error.
     pub fn signal(&self, index: usize, signal: &str) -> io::Result<()> {
         let child = self.members[index].child.as_ref().expect("member should be running");
-        Command::new("kill").args([signal, &child.id().to_string()]).status()?;
+        Command::new("kill").args([signal, &child.id().to_string()]).try_run_ok()?;
         Ok(())
     }
 
@@ -447,5 +447,18 @@ impl Drop for Cluster {
         if std::env::var_os("DETCD_TEST_KEEP").is_none() {
             drop(fs::remove_dir_all(&self.dir));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failure_to_send_a_signal_is_reported() {
+        let mut cluster = Cluster::prepare(Path::new("true"), 1, &[]).unwrap();
+        cluster.spawn(0).unwrap();
+
+        assert!(cluster.signal(0, "-NOSUCHSIGNAL").is_err());
     }
 }
