@@ -51,6 +51,7 @@ jobs:
           - operations
           - tutorials
           - simulator
+          - properties
           - fuzz
           - faults
           - overload

@@ -6,6 +6,7 @@ use crate::runner::{Stage, stage};
 use crate::stages::compat;
 use crate::tools::{self, require, require_binaries, work};
 use crate::{Result, cross, fuzz, kubernetes, last_release, published, release, vm};
+use std::time::{SystemTime, UNIX_EPOCH};
 use xshell::{Shell, cmd};
 
 pub(crate) const NIGHTLY: &[Stage] = &[
@@ -14,6 +15,7 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     stage("operations", 90, operations),
     stage("tutorials", 60, tutorials),
     stage("simulator", 120, simulator),
+    stage("properties", 60, properties),
     stage("fuzz", 75, fuzz::run),
     stage("faults", 120, faults),
     stage("overload", 90, overload),
@@ -28,6 +30,19 @@ fn advisories(sh: &Shell) -> Result {
     tools::conda(sh, "cargo-deny", "cargo-deny");
     require(cmd!(sh, "cargo-deny fetch db"));
     Ok(cmd!(sh, "cargo-deny --workspace check advisories").run()?)
+}
+
+/// Runs the suites that contain property tests with a new seed. `cargo test` always uses seed 1.
+fn properties(sh: &Shell) -> Result {
+    let seed = SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros().to_string();
+    let suites =
+        ["durability", "end_to_end", "security", "tls"].map(|name| format!("--test={name}"));
+    let test = cmd!(sh, "cargo test --no-fail-fast --lib {suites...}");
+
+    let replay = format!("PROPTEST_RNG_SEED={seed} {test}");
+    println!("{replay}");
+    let result = test.env("PROPTEST_RNG_SEED", seed).run();
+    Ok(result.map_err(|error| format!("{error}; reproduce with: {replay}"))?)
 }
 
 /// Tests third-party etcd and HTTP/2 clients.
