@@ -35,7 +35,8 @@ async fn dump_decodes_requests_up_to_the_first_corruption() {
     put(&url, "shown", "as it is").await.unwrap();
     let grant = pb::LeaseGrantRequest { id: 77, ttl: 600 };
     bounded(LeaseClient::new(channel(&url)).lease_grant(grant)).await.unwrap();
-    put(&url, "last", "one").await.unwrap();
+    // This value spans several sectors, so that its batch can be torn.
+    put(&url, "last", &"x".repeat(2000)).await.unwrap();
     cluster.kill(0).unwrap();
 
     let member = cluster.members[0].dir.join("member");
@@ -66,13 +67,16 @@ async fn dump_decodes_requests_up_to_the_first_corruption() {
     let whole = fs::read(&path).unwrap();
     let offset = last["offset"].as_u64().unwrap() as usize;
 
-    // The last batch lacks the sectors of its second half.
+    // Only the first sector of the last batch reached the disk.
     let mut torn = whole.clone();
     let begin = (offset + 1).next_multiple_of(512);
     torn[begin..].fill(0);
     fs::write(&path, &torn).unwrap();
     let dumped = dump(&[&data_dir, "-w", "json"]);
     assert!(dumped.status.success(), "{}", dumped.stderr);
+    assert!(dumped.stderr.contains(&format!("torn batch at byte {offset} ")), "{}", dumped.stderr);
+    let intact: Vec<Value> = all.into_iter().filter(|entry| entry["offset"] != offset).collect();
+    assert_eq!(entries(&dumped), intact);
 
     // A byte of the first entry is corrupted.
     let mut corrupt = whole;
