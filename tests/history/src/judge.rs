@@ -4,7 +4,8 @@
 
 use crate::Nanos;
 use crate::linearizability::{self, Verdict};
-use crate::model::{Model, Range, Reply, ReplyBody, Request};
+use crate::messages::{Range, Reply, ReplyBody, Request};
+use crate::model::Model;
 use crate::operations::{History, Operation, Outcome};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

@@ -5,6 +5,7 @@
 
 pub mod judge;
 pub mod linearizability;
+mod messages;
 mod model;
 mod operations;
 #[cfg(test)]
@@ -15,7 +16,7 @@ pub mod watch;
 pub mod wire;
 mod workload;
 
-pub use model::{Range, Request, Span};
+pub use messages::{Range, Request, Span};
 pub use operations::{History, Operation, Outcome};
 pub use streams::Stream;
 pub use violation::Violation;

@@ -11,7 +11,8 @@
 mod refusals;
 
 use crate::Nanos;
-use crate::model::{KeyValue, Model, Reply, ReplyBody, Request};
+use crate::messages::{KeyValue, Reply, ReplyBody, Request};
+use crate::model::Model;
 use crate::operations::{History, Operation, Outcome};
 use crate::streams::Stream;
 use crate::violation::{Guarantee, Violation};

@@ -1,7 +1,7 @@
 //! The history of a run: every client operation with its call and return times.
 
 use crate::Nanos;
-use crate::model::{Reply, Request};
+use crate::messages::{Reply, Request};
 use crate::streams::Stream;
 use std::collections::BTreeSet;
 

@@ -3,7 +3,8 @@
 //! the two can be cross-checked.
 
 use crate::Nanos;
-use crate::model::{Model, NEWEST, Range, Request, Span};
+use crate::messages::{Range, Request, Span};
+use crate::model::Model;
 use crate::operations::{Operation, Outcome};
 use std::collections::BTreeSet;
 
@@ -60,7 +61,7 @@ impl Search<'_> {
             return Some(true);
         }
 
-        let state = format!("{:?}", model.range_at(&Range::of(Span::all()), NEWEST));
+        let state = format!("{:?}", model.range_at(&Range::of(Span::all()), model.revision()));
         if !self.seen.insert((self.done.clone(), state)) {
             return Some(false);
         }
@@ -104,7 +105,7 @@ impl Search<'_> {
 mod tests {
     use super::*;
     use crate::linearizability;
-    use crate::model::{Delete, Put};
+    use crate::messages::{Delete, Put};
     use crate::operations::History;
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom;

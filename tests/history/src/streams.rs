@@ -1,7 +1,7 @@
 //! The events that watchers received, stream by stream.
 
 use crate::Nanos;
-use crate::model::{Span, WatchEvent};
+use crate::messages::{Span, WatchEvent};
 
 /// One message of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,7 +15,8 @@
 //! | PrevKv | includes the previous version of its key |
 
 use crate::Nanos;
-use crate::model::{Model, WatchEvent};
+use crate::messages::WatchEvent;
+use crate::model::Model;
 use crate::streams::Stream;
 use crate::violation::{Guarantee, Violation};
 use std::collections::BTreeSet;
@@ -170,7 +171,7 @@ fn is_same_change(one: &WatchEvent, other: &WatchEvent) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Delete, Put, Request, Span, Txn};
+    use crate::messages::{Delete, Put, Request, Span, Txn};
     use crate::streams::Delivery;
 
     fn put(key: &str, value: &str) -> Request {

@@ -1,7 +1,7 @@
-//! Converts between model types and protobuf messages.
+//! Converts between the types of a history and protobuf messages.
 
 use crate::Nanos;
-use crate::model::{
+use crate::messages::{
     Compare, Delete, KeyValue, Operand, Put, Range, Relation, Reply, ReplyBody, Request, Txn,
     WatchEvent,
 };
@@ -14,7 +14,7 @@ use detcd_proto::etcdserverpb::{compare, range_request, request_op, response_op}
 use detcd_proto::{etcdserverpb as api, mvccpb};
 use tonic::Status;
 
-fn range(range: &Range) -> api::RangeRequest {
+pub(crate) fn range(range: &Range) -> api::RangeRequest {
     let order = if range.descending {
         range_request::SortOrder::Descend
     } else {
@@ -60,14 +60,17 @@ fn txn(txn: &Txn) -> api::TxnRequest {
     }
 }
 
-fn operation(request: &Request) -> api::RequestOp {
-    let request = match request {
+fn operation(op: &Request) -> api::RequestOp {
+    api::RequestOp { request: Some(request(op)) }
+}
+
+pub(crate) fn request(request: &Request) -> request_op::Request {
+    match request {
         Request::Range(r) => request_op::Request::RequestRange(range(r)),
         Request::Put(p) => request_op::Request::RequestPut(put(p)),
         Request::Delete(d) => request_op::Request::RequestDeleteRange(delete(d)),
         Request::Txn(t) => request_op::Request::RequestTxn(txn(t)),
-    };
-    api::RequestOp { request: Some(request) }
+    }
 }
 
 fn comparison(c: &Compare) -> api::Compare {
@@ -93,7 +96,7 @@ fn comparison(c: &Compare) -> api::Compare {
     }
 }
 
-fn range_reply(r: api::RangeResponse) -> Reply {
+pub(crate) fn range_reply(r: api::RangeResponse) -> Reply {
     let kvs = r.kvs.into_iter().map(key_value).collect();
     reply(&r.header, ReplyBody::Range { kvs, count: r.count, more: r.more })
 }
@@ -109,12 +112,16 @@ fn delete_reply(r: api::DeleteRangeResponse) -> Reply {
 
 fn txn_reply(r: api::TxnResponse) -> Reply {
     let header = r.header;
-    let responses = r.responses.into_iter().map(body).collect();
+    let responses = r
+        .responses
+        .into_iter()
+        .map(|op| body(op.response.expect("every operation of a transaction has a response")))
+        .collect();
     reply(&header, ReplyBody::Txn { succeeded: r.succeeded, responses })
 }
 
-fn body(op: api::ResponseOp) -> ReplyBody {
-    match op.response.expect("every operation of a transaction has a response") {
+pub(crate) fn body(response: response_op::Response) -> ReplyBody {
+    match response {
         response_op::Response::ResponseRange(r) => range_reply(r).body,
         response_op::Response::ResponsePut(r) => put_reply(r).body,
         response_op::Response::ResponseDeleteRange(r) => delete_reply(r).body,
@@ -126,7 +133,7 @@ fn reply(header: &Option<api::ResponseHeader>, body: ReplyBody) -> Reply {
     Reply { revision: header.as_ref().map_or(0, |h| h.revision), body }
 }
 
-fn key_value(kv: mvccpb::KeyValue) -> KeyValue {
+pub(crate) fn key_value(kv: mvccpb::KeyValue) -> KeyValue {
     KeyValue {
         key: text(&kv.key),
         value: text(&kv.value),
@@ -154,7 +161,7 @@ pub fn delivery(at: Nanos, response: api::WatchResponse) -> Delivery {
     Delivery { at, events, progress }
 }
 
-fn event(event: mvccpb::Event) -> WatchEvent {
+pub(crate) fn event(event: mvccpb::Event) -> WatchEvent {
     let is_deletion = event.r#type() == mvccpb::event::EventType::Delete;
     let kv = key_value(event.kv.expect("event should have a key"));
     WatchEvent {

@@ -3,7 +3,7 @@
 //! Every written value is unique (`c3-17` is client 3's 17th write), so any value that is read
 //! identifies its write.
 
-use crate::model::{
+use crate::messages::{
     Compare, Delete, NO_LEASE, Operand, Put, Range, Relation, Reply, ReplyBody, Request, Span, Txn,
 };
 use rand::distr::weighted::WeightedIndex;

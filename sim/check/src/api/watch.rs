@@ -6,12 +6,12 @@ use crate::guarantee::{DETAILS, Finding, Guarantee, Verdict, Violation, ensure, 
 use crate::history::calls::Request;
 use crate::history::refusals::refusal;
 use crate::history::{History, Stream};
-use crate::model::keys::{contains, revision_of};
 use crate::model::{Model, State, Who};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchResponse};
 use detcd_proto::mvccpb::Event;
+use kv_model::{contains, revision_of};
 use sim_machine::time::Nanos;
 use std::collections::BTreeMap;
 

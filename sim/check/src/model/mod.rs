@@ -1,13 +1,11 @@
 //! The state of the model after each entry of the log, and the responses that follow from it.
 
 pub mod callers;
-pub mod keys;
 pub mod users;
 pub mod validation;
 
 use crate::history::calls::{Request, Response};
 use crate::history::{Context, Entry};
-use crate::model::keys::{Keys, Revisions};
 use crate::model::users::{Users, demand};
 use crate::model::validation::as_op;
 use bytes::Bytes;
@@ -18,6 +16,7 @@ use detcd_proto::etcdserverpb::*;
 use detcd_proto::raftpb::request::Op;
 use detcd_proto::v3electionpb::{ProclaimRequest, ResignRequest};
 use detcd_proto::{Error, raftpb};
+use kv_model::{Keys, Revisions};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 

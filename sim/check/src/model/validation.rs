@@ -1,12 +1,12 @@
 //! Stateless request validation (etcd, `server/etcdserver/api/v3rpc/key.go`).
 
-use super::keys::contains;
 use crate::history::Limits;
 use crate::history::calls::Request;
 use bytes::Bytes;
 use detcd_proto::Error;
 use detcd_proto::etcdserverpb::request_op::Request as Op;
 use detcd_proto::etcdserverpb::{RequestOp, TxnRequest};
+use kv_model::contains;
 use std::collections::BTreeSet;
 
 /// detcd's limit for the nesting of transactions.

@@ -2,7 +2,7 @@
 
 use crate::mvcc::change::{Change, RangeResult};
 use crate::mvcc::record::{ColdValues, Location, Value};
-use crate::mvcc::reference_model::{Model, OpResult};
+use crate::mvcc::reference_model::{Model, OpResult, op_result};
 use crate::mvcc::response::PendingResponse;
 use crate::mvcc::restore::{Restore, Restored};
 use crate::mvcc::revision::Revision;
@@ -13,7 +13,6 @@ use detcd_proto::Result;
 use detcd_proto::etcdserverpb::compare::TargetUnion;
 use detcd_proto::etcdserverpb::range_request::SortTarget;
 use detcd_proto::etcdserverpb::request_op::Request;
-use detcd_proto::etcdserverpb::response_op::Response;
 use detcd_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
@@ -248,20 +247,6 @@ fn step_beside_reads() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn op_result(response: &Response) -> OpResult {
-    match response {
-        Response::ResponseRange(r) => {
-            OpResult::Range(RangeResult { kvs: r.kvs.clone(), more: r.more, count: r.count })
-        }
-        Response::ResponsePut(r) => OpResult::Put(r.prev_kv.clone()),
-        Response::ResponseDeleteRange(r) => OpResult::Delete(r.deleted, r.prev_kvs.clone()),
-        Response::ResponseTxn(r) => {
-            let responses = r.responses.iter().map(|op| op_result(op.response.as_ref().unwrap()));
-            OpResult::Txn(r.succeeded, responses.collect())
-        }
-    }
-}
-
 /// The store, a second one that never sweeps or moves values to disk, and the model.
 struct Harness {
     store: Store,
@@ -328,7 +313,7 @@ impl Harness {
     }
 
     fn range(&mut self, request: &RangeRequest, max_keys: usize, max_bytes: usize) {
-        let expected = self.model.range(request, self.model.revision);
+        let expected = self.model.range(request);
         assert_eq!(self.store.range(request), expected, "{request:?}");
         assert_eq!(self.lazy.range(request), expected, "{request:?}");
         let mut cursor = match self.store.open_range(request) {
@@ -350,9 +335,8 @@ impl Harness {
     fn step(&mut self, step: &Step) {
         match step {
             Step::Put(request) => {
-                let mut changes = Vec::new();
-                let expected = self.model.put(request, &mut changes, &lease_exists);
-                self.model.end(&changes);
+                let expected = self.model.put(request, &lease_exists);
+                let changes = self.model.commit();
                 let outcome = self.store.put(request, &lease_exists);
                 let _ = self.lazy.put(request, &lease_exists);
                 match outcome {
@@ -365,9 +349,8 @@ impl Harness {
                 }
             }
             Step::Delete(request, budget) => {
-                let mut changes = Vec::new();
-                let expected = self.model.delete(request, &mut changes);
-                self.model.end(&changes);
+                let expected = self.model.delete(request);
+                let changes = self.model.commit();
                 let found = self.write(Transaction::deletion(request.clone()), *budget);
                 assert_eq!(found, Ok((changes, expected)));
                 let whole = Transaction::deletion(request.clone());
@@ -376,12 +359,11 @@ impl Harness {
             Step::DeleteKeys(keys, budget) => {
                 let mut sorted = keys.clone();
                 sorted.sort();
-                let mut changes = Vec::new();
                 for key in sorted {
                     let request = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-                    self.model.delete(&request, &mut changes);
+                    self.model.delete(&request);
                 }
-                self.model.end(&changes);
+                let changes = self.model.commit();
                 let found = self.write(Transaction::deletion_of(keys.clone()), *budget);
                 assert_eq!(found.unwrap().0, changes);
                 let whole = Transaction::deletion_of(keys.clone());

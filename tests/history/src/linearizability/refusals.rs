@@ -1,7 +1,7 @@
 //! Checks that every rejection was justified and that no invalid request succeeded.
 
 use super::{Replay, describe};
-use crate::model::Request;
+use crate::messages::Request;
 use crate::operations::{Operation, Outcome, Refusal};
 use crate::violation::Violation;
 

@@ -1,7 +1,7 @@
 //! Tests the checker against valid and falsified histories.
 
 use super::*;
-use crate::model::{Compare, Delete, Operand, Put, Range, Relation, Span, Txn, WatchEvent};
+use crate::messages::{Compare, Delete, Operand, Put, Range, Relation, Span, Txn, WatchEvent};
 use crate::operations::Refusal;
 use crate::streams::Delivery;
 
@@ -92,7 +92,7 @@ fn final_write_seen_only_by_a_watcher_is_accepted() {
     builder.unknown(put("a", "2"), false);
     builder.unknown(put("b", "3"), true);
 
-    let kv = builder.model.get("b", 3).unwrap().clone();
+    let kv = builder.model.get("b", 3).unwrap();
     let event = WatchEvent { key: "b".into(), revision: 3, kv: Some(kv), prev: None };
     let delivery = Delivery { at: 99, events: vec![event], progress: None };
     let stream = Stream {

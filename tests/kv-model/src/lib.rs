@@ -1,4 +1,9 @@
-//! The model's keyspace with its full history. Nothing is ever removed.
+//! The reference model of etcd's KV semantics: ranges, puts, deletes and transactions.
+//!
+//! The simulator, the history checker, and the store's property tests and fuzz target all compute
+//! their expected responses with [`Keys`]. It shares no code with the store, and the Go model in
+//! `tests/compat/judge` cross-checks it. Leases and the compact revision are tracked by the caller,
+//! and responses have no headers.
 
 use bytes::Bytes;
 use detcd_proto::Error;
@@ -15,14 +20,16 @@ use std::collections::BTreeMap;
 
 /// The revisions that can be read.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Revisions {
+pub struct Revisions {
+    /// The revision of the last compaction.
     pub compacted: i64,
+    /// The current revision.
     pub newest: i64,
 }
 
 impl Revisions {
     /// The error of a read at `revision`, if that is in the future or compacted.
-    pub(crate) fn refusal(self, revision: i64) -> Option<Error> {
+    pub fn refusal(self, revision: i64) -> Option<Error> {
         if revision > self.newest {
             return Some(Error::FutureRevision);
         }
@@ -43,17 +50,18 @@ pub fn contains(start: &[u8], end: &[u8], key: &[u8]) -> bool {
     }
 }
 
-#[derive(Default)]
-pub(crate) struct Keys {
+/// A keyspace with its full history, which is never compacted. It starts empty, at revision 1.
+#[derive(Clone, Debug, Default)]
+pub struct Keys {
     /// The history of each key, oldest first. A record with `version == 0` is a tombstone.
-    pub(crate) versions: BTreeMap<Bytes, Vec<KeyValue>>,
+    pub versions: BTreeMap<Bytes, Vec<KeyValue>>,
     /// All changes in order, with their previous values.
     pub events: Vec<Event>,
 }
 
 impl Keys {
     /// The keys of a range at a revision.
-    pub(crate) fn live(&self, start: &Bytes, end: &[u8], revision: i64) -> Vec<KeyValue> {
+    pub fn live(&self, start: &Bytes, end: &[u8], revision: i64) -> Vec<KeyValue> {
         self.versions
             .range(start.clone()..)
             .take_while(|(key, _)| contains(start, end, key))
@@ -63,7 +71,7 @@ impl Keys {
     }
 
     /// The keys that are attached to a lease at a revision.
-    pub(crate) fn of_lease(&self, id: i64, revision: i64) -> Vec<Bytes> {
+    pub fn of_lease(&self, id: i64, revision: i64) -> Vec<Bytes> {
         if id == 0 {
             return Vec::new();
         }
@@ -72,7 +80,7 @@ impl Keys {
     }
 
     /// Reads a range. A request without a revision reads at `newest`.
-    pub(crate) fn range(&self, request: &RangeRequest, newest: i64) -> RangeResponse {
+    pub fn range(&self, request: &RangeRequest, newest: i64) -> RangeResponse {
         let revision = if request.revision > 0 { request.revision } else { newest };
         let mut kvs = self.live(&request.key, &request.range_end, revision);
         let count = kvs.len() as i64;
@@ -92,7 +100,10 @@ impl Keys {
             // In this case etcd fetches only `limit + 1` keys, and sorts only those.
             kvs.truncate(limit.saturating_add(1));
         }
-        kvs.sort_by(|left, right| sort_order(request, left, right));
+        // An unknown sort order leaves the keys in key order.
+        if SortOrder::try_from(request.sort_order).is_ok() {
+            kvs.sort_by(|left, right| sort_order(request, left, right));
+        }
         let more = kvs.len() > limit;
         kvs.truncate(limit);
 
@@ -126,7 +137,7 @@ impl Keys {
     /// Evaluates the compares of a transaction at revision `before`. Returns whether they hold, and
     /// the operations of the chosen branch. Nested compares also see the state before the outermost
     /// transaction.
-    pub(crate) fn branch<'a>(
+    pub fn branch<'a>(
         &self,
         txn: &'a TxnRequest,
         before: i64,
@@ -136,8 +147,9 @@ impl Keys {
         (succeeded, ops.iter().filter_map(|op| op.request.as_ref()).collect())
     }
 
-    /// Returns every reason to reject an operation. etcd reports one of them.
-    pub(crate) fn refusals(
+    /// Returns every reason to reject an operation. etcd reports one of them. For a put,
+    /// `KeyNotFound` is listed before `LeaseNotFound`.
+    pub fn refusals(
         &self,
         op: &request_op::Request,
         revisions: Revisions,
@@ -194,11 +206,7 @@ impl Keys {
     }
 
     /// Executes an accepted operation at the revision after `before`.
-    pub(crate) fn execute(
-        &mut self,
-        op: &request_op::Request,
-        before: i64,
-    ) -> response_op::Response {
+    pub fn execute(&mut self, op: &request_op::Request, before: i64) -> response_op::Response {
         use response_op::Response::{ResponseDeleteRange, ResponsePut, ResponseRange, ResponseTxn};
         match op {
             request_op::Request::RequestRange(range) => {
@@ -240,11 +248,7 @@ impl Keys {
     }
 
     /// Writes a tombstone at `revision` for each key in the range, and records the watch events.
-    pub(crate) fn delete(
-        &mut self,
-        delete: &DeleteRangeRequest,
-        revision: i64,
-    ) -> DeleteRangeResponse {
+    pub fn delete(&mut self, delete: &DeleteRangeRequest, revision: i64) -> DeleteRangeResponse {
         let kvs = self.live(&delete.key, &delete.range_end, revision);
         for kv in &kvs {
             let tombstone =
@@ -262,8 +266,23 @@ impl Keys {
         self.events.push(Event { r#type: kind.into(), kv: Some(kv), prev_kv });
     }
 
+    /// The changes made at `revision`, in write order.
+    pub fn events_at(&self, revision: i64) -> &[Event] {
+        let start = self.events.partition_point(|event| revision_of(event) < revision);
+        let end = self.events.partition_point(|event| revision_of(event) <= revision);
+        &self.events[start..end]
+    }
+
+    /// Rolls back all changes after `revision`.
+    pub fn undo_to(&mut self, revision: i64) {
+        while let Some(event) = self.events.pop_if(|event| revision_of(event) > revision) {
+            let key = event.kv.expect("every event has a key").key;
+            self.versions.get_mut(&key).expect("every event has a version").pop();
+        }
+    }
+
     /// An upper bound of the size of a store at a revision, even if it was never compacted.
-    pub(crate) fn bytes_max(&self, revision: i64) -> usize {
+    pub fn bytes_max(&self, revision: i64) -> usize {
         const RECORD_BYTES: usize = 256;
         let records = self.events.iter().filter_map(|event| event.kv.as_ref());
         let written = records.take_while(|kv| kv.mod_revision <= revision);
@@ -271,12 +290,13 @@ impl Keys {
     }
 
     /// The revision of the newest change.
-    pub(crate) fn revision(&self) -> i64 {
+    pub fn revision(&self) -> i64 {
         self.events.last().map_or(1, revision_of)
     }
 }
 
-pub(crate) fn revision_of(event: &Event) -> i64 {
+/// The revision at which an event occurred.
+pub fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
