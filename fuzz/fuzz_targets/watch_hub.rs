@@ -3,14 +3,16 @@
 //! cancels it.
 #![no_main]
 
+#[path = "../../src/state/src/watch/reference_model.rs"]
+#[expect(dead_code, reason = "this driver sends no cancel or progress requests")]
+mod reference_model;
+
 use bytes::Bytes;
-use detcd_proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, WatchCreateRequest, WatchResponse,
-};
-use detcd_proto::mvccpb::event::EventType;
-use detcd_state::mvcc::{Change, Store, Transaction};
-use detcd_state::watch::{Hub, HubOptions, StepBudget, StreamId};
+use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, WatchCreateRequest};
+use detcd_state::mvcc::{self, Change, Store, Transaction};
+use detcd_state::watch::{self, Hub, HubOptions, Revision, StepBudget, StreamId};
 use libfuzzer_sys::fuzz_target;
+use reference_model::{Past, StreamModel};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,57 +21,20 @@ const STEPS_MAX: usize = 400;
 const WATCHERS_MAX: usize = 12;
 const KEY_COUNT: u8 = 8;
 
-/// An event, as a watcher sees it.
-#[derive(Debug, PartialEq)]
-struct Event {
-    revision: i64,
-    key: Bytes,
-    is_delete: bool,
-}
-
-/// A stream with one watcher, and the events that it has received.
+/// A stream with one watcher.
 struct Reader {
     stream: StreamId,
-    keys: Range<Bytes>,
-    start_revision: i64,
-    received: Vec<Event>,
-    /// Whether the watcher was canceled by a compaction.
-    is_cancelled: bool,
+    model: StreamModel,
 }
 
 impl Reader {
-    /// Reads up to `count_max` responses, and returns how many there were.
-    fn read(&mut self, hub: &mut Hub, count_max: usize) -> usize {
+    /// Reads and checks up to `count_max` responses, and returns how many there were.
+    fn read(&mut self, hub: &mut Hub, past: Past, count_max: usize) -> usize {
         for count in 0..count_max {
             let Some(response) = hub.next(self.stream) else { return count };
-            self.receive(response);
+            self.model.receive(&response, past);
         }
         count_max
-    }
-
-    fn receive(&mut self, response: WatchResponse) {
-        assert!(!self.is_cancelled, "response after cancellation: {response:?}");
-        self.is_cancelled = response.canceled;
-
-        for event in response.events {
-            let is_delete = event.r#type() == EventType::Delete;
-            let kv = event.kv.expect("an event has a key");
-            self.received.push(Event { revision: kv.mod_revision, key: kv.key, is_delete });
-        }
-    }
-
-    /// Asserts that the received events are a prefix of the matching events in `history`. Returns
-    /// the number still missing.
-    fn check(&self, history: &[Event]) -> usize {
-        let expected: Vec<&Event> = history.iter().filter(|event| self.wants(event)).collect();
-        let received: Vec<&Event> = self.received.iter().collect();
-        assert!(expected.starts_with(&received), "expected {expected:?}, received {received:?}");
-
-        expected.len() - received.len()
-    }
-
-    fn wants(&self, event: &Event) -> bool {
-        event.revision >= self.start_revision && self.keys.contains(&event.key)
     }
 }
 
@@ -77,8 +42,10 @@ impl Reader {
 struct World {
     store: Store,
     hub: Hub,
-    /// All events so far, including compacted ones.
-    history: Vec<Event>,
+    /// All revisions so far, including compacted ones.
+    history: Vec<Revision>,
+    /// The revisions at which the store was compacted.
+    compactions: Vec<i64>,
     readers: Vec<Reader>,
 }
 
@@ -91,6 +58,7 @@ impl World {
             store: Store::new(),
             hub: Hub::new(options, 1),
             history: Vec::new(),
+            compactions: Vec::new(),
             readers: Vec::new(),
         }
     }
@@ -107,7 +75,10 @@ impl World {
             }
             6 => {
                 // Ignore the error if the revision is already compacted.
-                let _ = self.store.compact(self.store.revision() - i64::from(a % 16));
+                let revision = self.store.revision() - i64::from(a % 16);
+                if self.store.compact(revision).is_ok() {
+                    self.compactions.push(revision);
+                }
             }
             7 => {
                 let budget = StepBudget {
@@ -119,9 +90,8 @@ impl World {
             }
             _ if !self.readers.is_empty() => {
                 let index = usize::from(a) % self.readers.len();
-                let reader = &mut self.readers[index];
-                reader.read(&mut self.hub, 1 + usize::from(b % 4));
-                reader.check(&self.history);
+                let past = Past { revisions: &self.history, prev_optional_at: &self.compactions };
+                self.readers[index].read(&mut self.hub, past, 1 + usize::from(b % 4));
             }
             _ => {}
         }
@@ -129,13 +99,14 @@ impl World {
 
     /// Drains every reader and asserts that no events are missing.
     fn finish(&mut self) {
+        let past = Past { revisions: &self.history, prev_optional_at: &self.compactions };
         for _ in 0..STEPS_MAX * 4 {
             let has_more = self.hub.catch_up(&self.store, StepBudget::default());
 
             // Reading frees queue space, which lets parked watchers resume.
             let mut response_count = 0;
             for reader in &mut self.readers {
-                response_count += reader.read(&mut self.hub, usize::MAX);
+                response_count += reader.read(&mut self.hub, past, usize::MAX);
             }
             if !has_more && response_count == 0 {
                 break;
@@ -143,11 +114,7 @@ impl World {
         }
 
         for reader in &self.readers {
-            let missing_count = reader.check(&self.history);
-            assert!(
-                missing_count == 0 || reader.is_cancelled,
-                "{missing_count} events are missing"
-            );
+            reader.model.check_complete(past, self.store.revision());
         }
     }
 
@@ -168,29 +135,24 @@ impl World {
         let Some(first) = changes.first() else { return };
         let revision = first.kv.mod_revision;
 
-        for change in changes.iter() {
-            let key = change.kv.key.clone();
-            self.history.push(Event { revision, key, is_delete: change.deleted });
-        }
         self.hub.publish(revision, &changes);
+        self.history.push(Revision { main: revision, changes });
     }
 
     fn watch(&mut self, keys: Range<Bytes>, start_revision: i64) {
         let stream = self.hub.open_stream();
         let request = WatchCreateRequest {
-            key: keys.start.clone(),
-            range_end: keys.end.clone(),
+            key: keys.start,
+            range_end: keys.end,
             start_revision,
             prev_kv: start_revision % 2 == 0,
             ..Default::default()
         };
         self.hub.create(stream, &request, Duration::ZERO);
 
-        // In a request, 0 means the next revision.
-        let start_revision =
-            if start_revision == 0 { self.store.revision() + 1 } else { start_revision };
-        let received = Vec::new();
-        self.readers.push(Reader { stream, keys, start_revision, received, is_cancelled: false });
+        let mut model = StreamModel::default();
+        model.create(request, self.store.revision());
+        self.readers.push(Reader { stream, model });
     }
 }
 

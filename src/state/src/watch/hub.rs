@@ -20,7 +20,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 /// The watch ID used in stream-wide responses and when a create request is rejected.
-pub(crate) const NO_WATCH_ID: i64 = -1;
+pub const NO_WATCH_ID: i64 = -1;
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";

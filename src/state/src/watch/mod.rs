@@ -51,11 +51,13 @@ mod golden;
 #[cfg(test)]
 mod model;
 #[cfg(test)]
+mod properties;
+#[cfg(test)]
 mod reference_model;
 
 pub use catch_up::StepBudget;
 pub use history::{History, Revision};
-pub use hub::{Hub, HubStats, StreamId};
+pub use hub::{Hub, HubStats, NO_WATCH_ID, StreamId};
 pub use options::HubOptions;
 pub use owner::{Owner, refusal};
 pub use watcher::Batch;
