@@ -16,6 +16,10 @@ use detcd_server::{Limits, Server, ServerConfig};
 use futures::StreamExt;
 use harness::forwarder::Forwarder;
 use harness::http::{Request, Response};
+use harness::http2::{
+    ACK, DATA, END_HEADERS, END_STREAM, FRAME_HEAD_BYTES, Frame, GOAWAY, HEADERS, PING, PREFACE,
+    RST_STREAM, SETTINGS, frame, preface_with, read_frame,
+};
 use harness::{Wait, eventually_async};
 use serde_json::{Value, json};
 use std::io;
@@ -431,28 +435,7 @@ async fn a_leader_that_proclaims_without_a_lease_gets_one() {
     member.stop();
 }
 
-/// Encodes an HTTP/2 frame.
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
-    [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
-}
-
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const FRAME_HEAD_BYTES: usize = 9;
 const PING_FRAME_BYTES: usize = FRAME_HEAD_BYTES + 8;
-
-// Frame types.
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const RST_STREAM: u8 = 3;
-const SETTINGS: u8 = 4;
-const PING: u8 = 6;
-const GOAWAY: u8 = 7;
-
-// Frame flags.
-const END_HEADERS: u8 = 4;
-const END_STREAM: u8 = 1;
-const ACK: u8 = 1;
 
 // The error codes of RST_STREAM.
 const REFUSED_STREAM: u32 = 7;
@@ -480,15 +463,7 @@ fn hpack_string(text: &str) -> Vec<u8> {
 /// count. Fails with the server's GOAWAY reason if the connection closes first.
 async fn read_frame_of(stream: &mut TcpStream, wanted_kind: u8) -> io::Result<Vec<u8>> {
     loop {
-        let mut head = [0; FRAME_HEAD_BYTES];
-        stream.read_exact(&mut head).await?;
-        let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
-        let kind = head[3];
-        let flags = head[4];
-
-        let mut payload = vec![0; length as usize];
-        stream.read_exact(&mut payload).await?;
-
+        let Frame { kind, flags, payload } = read_frame(stream).await?;
         if kind == wanted_kind && (kind != PING || flags == ACK) {
             return Ok(payload);
         }
@@ -502,7 +477,7 @@ async fn read_frame_of(stream: &mut TcpStream, wanted_kind: u8) -> io::Result<Ve
 /// Opens an HTTP/2 connection and sends these frames.
 async fn send_frames(address: &str, frames: &[Vec<u8>]) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.unwrap();
-    let sent = [PREFACE, &frame(SETTINGS, 0, 0, &[]), &frames.concat()].concat();
+    let sent = [preface_with(&[]), frames.concat()].concat();
     stream.write_all(&sent).await.unwrap();
     stream
 }
@@ -608,11 +583,11 @@ async fn thousands_of_calls_may_be_cancelled_together() {
 }
 
 async fn cancel_thousands(member: Member) {
-    const CALLS: u32 = 5_000;
+    const CALLS: usize = 5_000;
     let mut stream = TcpStream::connect(&member.address).await.unwrap();
 
     // Cancel each RPC immediately. The ping shows whether the connection survives.
-    let mut sent = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
+    let mut sent = preface_with(&[]);
     for n in 0..CALLS {
         sent.extend(frame(HEADERS, END_HEADERS, 2 * n + 1, &call("/etcdserverpb.KV/Range")));
         sent.extend(frame(RST_STREAM, 0, 2 * n + 1, &CANCEL.to_be_bytes()));

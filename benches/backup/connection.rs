@@ -5,22 +5,16 @@
 
 use anyhow::{Result, bail, ensure};
 use detcd_proto::etcdserverpb::PutRequest;
+use harness::http2::{
+    ACK, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM, SETTINGS,
+    WINDOW_UPDATE,
+};
 use prost::Message;
 use std::io::{BufReader, BufWriter, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-// The frame types, flags and defaults of RFC 9113.
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const RST_STREAM: u8 = 3;
-const SETTINGS: u8 = 4;
-const PING: u8 = 6;
-const GOAWAY: u8 = 7;
-const WINDOW_UPDATE: u8 = 8;
-const END_STREAM: u8 = 1;
-const ACK: u8 = 1;
-const END_HEADERS: u8 = 4;
+// The defaults of RFC 9113.
 const INITIAL_WINDOW_BYTES: usize = 65_535;
 const FRAME_BYTES_MAX: usize = 16_384;
 
@@ -64,7 +58,7 @@ impl Connection {
             message_count: 0,
         };
 
-        connection.writer.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
+        connection.writer.write_all(PREFACE)?;
         connection.write_frame(SETTINGS, 0, 0, &[])?;
         connection.write_frame(WINDOW_UPDATE, 0, 0, &RECEIVE_WINDOW_BYTES.to_be_bytes())?;
         Ok(connection)

@@ -2,15 +2,16 @@
 
 use crate::client::{Client, base64};
 use crate::members::start;
+use harness::http::Request;
 use serde_json::json;
 use std::io::{Read, Write};
 
 /// Sends a request in HTTP/1.1, and returns the status of the response.
 fn status(url: &str, host: &str, route: &str, content_type: &str, body: &str) -> String {
     let mut stream = std::net::TcpStream::connect(&url["http://".len()..]).unwrap();
-    let head = format!("{route} HTTP/1.1\r\nhost: {host}\r\ncontent-type: {content_type}\r\n");
-    let request = format!("{head}content-length: {}\r\n\r\n{body}", body.len());
-    stream.write_all(request.as_bytes()).unwrap();
+    let (method, path) = route.split_once(' ').unwrap();
+    let request = Request::new(method, url, path).host(host).header("content-type", content_type);
+    stream.write_all(&request.keep_alive().body(body).encode()).unwrap();
 
     let mut status_line = [0; 12];
     stream.read_exact(&mut status_line).unwrap();

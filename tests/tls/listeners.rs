@@ -12,6 +12,7 @@ use detcd_net::Listen;
 use detcd_net::tls::{Checks, Identity, Listener, MemberDialer, Ports};
 use detcd_proto::etcdserverpb::RangeRequest;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
+use harness::http2;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -79,12 +80,9 @@ async fn stalled_handshakes_do_not_delay_other_clients() {
 
     // Without ALPN, the first bytes decide: this client speaks HTTP/2 (a preface and settings).
     let mut stream = newer.connect(&address).await.unwrap();
-    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-    stream.write_all(preface).await.unwrap();
-    let mut frame = [0; 9];
-    let read = tokio::time::timeout(TIMEOUT, stream.read_exact(&mut frame)).await;
-    read.unwrap().unwrap();
-    assert_eq!(frame[3], 4, "first frame should be SETTINGS");
+    stream.write_all(&http2::preface_with(&[])).await.unwrap();
+    let first = tokio::time::timeout(TIMEOUT, http2::read_frame(&mut stream)).await;
+    assert_eq!(first.unwrap().unwrap().kind, http2::SETTINGS, "first frame should be SETTINGS");
 
     for mut stream in hanging {
         let closed = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut Vec::new())).await;

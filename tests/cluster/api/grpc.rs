@@ -8,7 +8,7 @@ use detcd_proto::etcdserverpb::{PutRequest, RangeRequest};
 use detcd_proto::v3electionpb::CampaignRequest;
 use detcd_proto::v3lockpb::LockRequest;
 use futures::{StreamExt, stream};
-use harness::{Cluster, http};
+use harness::{Cluster, http, http2};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::Request;
 use hyper::body::Frame;
@@ -220,23 +220,16 @@ async fn unknown_metadata_is_ignored() {
 /// grpc-java over OkHttp reads 2^32 - 1 as -1, and never opens a stream.
 #[tokio::test]
 async fn no_stream_limit_is_advertised_by_default() {
-    const SETTINGS: u8 = 4;
     const MAX_CONCURRENT_STREAMS: u8 = 3;
 
     let member = Member::start().await;
     let mut socket = connect(&member.url).await;
-    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-    socket.write_all(preface).await.unwrap();
-
-    let mut head = [0; 9];
-    bounded(socket.read_exact(&mut head)).await.unwrap();
-    let [_, _, length, kind, ..] = head;
-    let mut settings = vec![0; length.into()];
-    bounded(socket.read_exact(&mut settings)).await.unwrap();
+    socket.write_all(&http2::preface_with(&[])).await.unwrap();
+    let first = bounded(http2::read_frame(&mut socket)).await.unwrap();
 
     // Each setting is a 2-byte ID followed by a 4-byte value.
-    let has_limit = settings.chunks(6).any(|setting| setting[1] == MAX_CONCURRENT_STREAMS);
-    assert!(kind == SETTINGS && !has_limit, "{settings:?}");
+    let has_limit = first.payload.chunks(6).any(|setting| setting[1] == MAX_CONCURRENT_STREAMS);
+    assert!(first.kind == http2::SETTINGS && !has_limit, "{first:?}");
 }
 
 /// Probes that use `nc` half-close the connection, and endpoints may have a trailing slash.

@@ -5,7 +5,7 @@ use crate::binary;
 use crate::support::client::{bounded, channel, get_request, host, kv};
 use crate::support::client::{op, put, put_request, status, wait_writable};
 use detcd_proto::etcdserverpb as pb;
-use harness::{Cluster, Member, eventually_async};
+use harness::{Cluster, Member, eventually_async, http2};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -44,13 +44,12 @@ async fn garbage_on_either_port_changes_nothing() {
     let Member { client_url, peer_url, .. } = &cluster.members[0];
     put(client_url, "key", "value").await.unwrap();
 
-    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let inputs: Vec<Vec<u8>> = vec![
         noise(100_000),
         vec![0; 5000],
         b"GET / HTTP/1.1\r\n\r\n".to_vec(),
         b"POST /etcdserverpb.KV/Put HTTP/1.1\r\ncontent-length: 3\r\n\r\nabc".to_vec(),
-        [preface.as_slice(), &noise(10_000)].concat(),
+        [http2::PREFACE, &noise(10_000)].concat(),
         vec![0x16, 0x03, 0x01, 0x00, 0xff, 0x01],
     ];
     for url in [client_url, peer_url] {

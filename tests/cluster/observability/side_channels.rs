@@ -4,11 +4,13 @@
 use super::script::{TIMEOUT, WAIT, prepare_script, start_script};
 use crate::support::client::{put, wait_writable};
 use crate::support::metrics::metric_value;
+use harness::http2::{END_HEADERS, END_STREAM, HEADERS, frame, preface_with, read_frame};
 use harness::{Cluster, eventually, faults, http};
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::Write;
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::ExitStatusExt;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 
 /// Makes the pipe `p`, with a reader that never reads, and fills it.
 const FULL_PIPE: &str =
@@ -96,8 +98,9 @@ async fn hung_log_recording_or_metrics_io_does_not_stall_the_member() {
         let (mut cluster, _) =
             prepare_script(&format!(r#"exec {} "$@""#, launcher("/proc/self/limits")));
         let url = start_script(&mut cluster).await;
-        let mut asker = TcpStream::connect(&url["http://".len()..]).unwrap();
-        asker.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+        let mut asker = TcpStream::connect(&url["http://".len()..]).await.unwrap();
+        let request = http::Request::get(&url, "/metrics").keep_alive();
+        asker.write_all(&request.encode()).await.unwrap();
         cluster.wait_for_log(0, "hangs: /proc/self/limits", WAIT).await;
 
         put(&url, "a", "b").await.unwrap();
@@ -111,20 +114,11 @@ async fn hung_log_recording_or_metrics_io_does_not_stall_the_member() {
 }
 
 /// Sends `GET /metrics` on the HTTP/2 stream `id`, and waits for the headers of the response.
-fn request_metrics(stream: &mut TcpStream, id: u8) {
-    const HEADERS: u8 = 1;
-    const END_STREAM_AND_HEADERS: u8 = 5;
-
+async fn request_metrics(stream: &mut TcpStream, id: usize) {
     let fields = b"\x82\x86\x04\x08/metrics\x01\x09localhost";
-    let head = [0, 0, fields.len() as u8, HEADERS, END_STREAM_AND_HEADERS, 0, 0, 0, id];
-    stream.write_all(&[&head[..], fields].concat()).unwrap();
+    stream.write_all(&frame(HEADERS, END_HEADERS | END_STREAM, id, fields)).await.unwrap();
 
-    let mut head = [0; 9];
-    while head[3] != HEADERS {
-        stream.read_exact(&mut head).unwrap();
-        let mut payload = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
-        stream.read_exact(&mut payload).unwrap();
-    }
+    while read_frame(stream).await.unwrap().kind != HEADERS {}
 }
 
 /// When many metrics responses are waiting to be read, the member reuses one rendered body instead
@@ -141,14 +135,12 @@ async fn unread_metrics_responses_share_one_body() {
     };
     assert!(checks() < checks(), "metrics should be fresh when no responses are pending");
 
-    let mut stream = TcpStream::connect(&url["http://".len()..]).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut stream = TcpStream::connect(&url["http://".len()..]).await.unwrap();
 
     // HTTP/2 with a window of 0, so that no body can be sent.
-    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x06\x04\0\0\0\0\0\0\x04\0\0\0\0";
-    stream.write_all(preface).unwrap();
+    stream.write_all(&preface_with(&[0, 4, 0, 0, 0, 0])).await.unwrap();
     for id in (1..140).step_by(2) {
-        request_metrics(&mut stream, id);
+        tokio::time::timeout(TIMEOUT, request_metrics(&mut stream, id)).await.unwrap();
     }
 
     eventually(WAIT, "the metrics body is reused", || checks() == checks());

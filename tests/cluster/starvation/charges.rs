@@ -4,8 +4,7 @@
 //! Each test makes a fresh member hold many objects of one kind, and compares the growth in
 //! resident memory with the growth in charged memory.
 
-use super::greedy::{self, frame, head, http2, message, send};
-use super::greedy::{DATA, END_HEADERS, END_STREAM, HEADERS, connect};
+use super::greedy::{self, connect, head, http2, message, send};
 use super::keys::{prefix_request, put_keys};
 use crate::binary;
 use crate::support::metrics::metric;
@@ -14,7 +13,8 @@ use detcd_client::{Client, Config};
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use harness::certificates::Certificates;
-use harness::{Cluster, free_ports};
+use harness::http2::{DATA, END_HEADERS, END_STREAM, HEADERS, frame};
+use harness::{Cluster, free_ports, http};
 use prost::Message;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -127,11 +127,8 @@ impl Member {
     /// Makes a JSON call, and reads the first bytes of its response.
     async fn json(&self, path: &str, body: &str) -> TcpStream {
         let mut stream = connect(&self.url).await;
-        let length = body.len();
-        let request = format!(
-            "POST /v3/{path} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}"
-        );
-        stream.write_all(request.as_bytes()).await.unwrap();
+        let request = http::Request::post(&self.url, &format!("/v3/{path}")).body(body);
+        stream.write_all(&request.keep_alive().encode()).await.unwrap();
 
         let mut status = [0; 12];
         stream.read_exact(&mut status).await.unwrap();

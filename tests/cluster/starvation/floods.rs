@@ -1,8 +1,7 @@
 //! Each test floods a member in a different way. Throughout, a well-behaved ("quiet") client must
 //! be served, the leader must not change, and the member must stay below its memory limit.
 
-use super::greedy::{self, connect, data, frame, head, http2, message, send, size};
-use super::greedy::{AGAIN, DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, WINDOW_UPDATE};
+use super::greedy::{self, AGAIN, connect, data, head, http2, message, send, size};
 use super::target::{Target, WAIT, signed, with_few_descriptors};
 use crate::binary;
 use crate::support::auth::{SECRET, enable_auth};
@@ -17,6 +16,7 @@ use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use harness::certificates::Certificates;
+use harness::http2::{DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, WINDOW_UPDATE, frame};
 use harness::{Cluster, http, retry_async, usage};
 use http_body_util::Full;
 use hyper::client::conn::http2::handshake;

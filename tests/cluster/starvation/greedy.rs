@@ -2,25 +2,15 @@
 //! member can distinguish it from the quiet client.
 
 use crate::support::client::CALL_MAX;
+use harness::http2::{
+    ACK, DATA, END_HEADERS, END_STREAM, HEADERS, PING, frame, preface_with, read_frame,
+};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tonic::transport::{Channel, Endpoint};
 
 const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
-
-// HTTP/2 frame types (RFC 9113, section 6).
-pub(super) const DATA: u8 = 0;
-pub(super) const HEADERS: u8 = 1;
-pub(super) const RST_STREAM: u8 = 3;
-pub(super) const SETTINGS: u8 = 4;
-const PING: u8 = 6;
-pub(super) const WINDOW_UPDATE: u8 = 8;
-
-// HTTP/2 frame flags.
-const ACK: u8 = 1;
-pub(super) const END_STREAM: u8 = 1;
-pub(super) const END_HEADERS: u8 = 4;
 
 /// Returns the flood size: `full` with `DETCD_FLOOD=full`, or else one a debug build can handle.
 pub(super) fn size(usual: usize, full: usize) -> usize {
@@ -44,13 +34,6 @@ pub(super) async fn connect(url: &str) -> TcpStream {
 pub(super) fn channel(url: &str) -> Channel {
     let endpoint = Endpoint::from_shared(url.to_string()).unwrap();
     endpoint.local_address(Some(ADDRESS)).connect_lazy()
-}
-
-/// One HTTP/2 frame.
-pub(super) fn frame(kind: u8, flags: u8, stream: usize, payload: &[u8]) -> Vec<u8> {
-    let length = (payload.len() as u32).to_be_bytes();
-    let stream = (stream as u32).to_be_bytes();
-    [&length[1..], &[kind, flags], &stream, payload].concat()
 }
 
 /// Encodes request headers in HPACK, adding them to the dynamic table for use by `AGAIN`.
@@ -77,7 +60,7 @@ pub(super) fn message(is_compressed: bool, bytes: &[u8]) -> Vec<u8> {
 /// which the member no longer treats the connection as that of an unauthenticated client.
 pub(super) async fn http2(url: &str, completes_call: bool) -> TcpStream {
     let mut stream = connect(url).await;
-    let mut sent = [&detcd_net::http2::PREFACE[..], &frame(SETTINGS, 0, 0, &[])].concat();
+    let mut sent = preface_with(&[]);
     if completes_call {
         sent.extend(frame(HEADERS, END_HEADERS, 1, &head("KV/Txn")));
         sent.extend(frame(DATA, END_STREAM, 1, &[0; 5]));
@@ -94,15 +77,11 @@ pub(super) async fn http2(url: &str, completes_call: bool) -> TcpStream {
 /// The payload of the next frame of this kind; `None` if the connection ends first.
 pub(super) async fn until(stream: &mut (impl AsyncReadExt + Unpin), kind: u8) -> Option<Vec<u8>> {
     loop {
-        let mut head = [0; 9];
-        stream.read_exact(&mut head).await.ok()?;
-        let [high, middle, low, found_kind, flags, ..] = head;
-        let mut payload = vec![0; u32::from_be_bytes([0, high, middle, low]) as usize];
-        stream.read_exact(&mut payload).await.ok()?;
+        let found = read_frame(stream).await.ok()?;
 
         // Skip the server's own pings, which are not acknowledgments of ours.
-        if found_kind == kind && (kind != PING || flags == ACK) {
-            return Some(payload);
+        if found.kind == kind && (kind != PING || found.flags == ACK) {
+            return Some(found.payload);
         }
     }
 }

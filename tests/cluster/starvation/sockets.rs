@@ -6,7 +6,7 @@ use crate::binary;
 use crate::support::client::put;
 use crate::support::metrics::metric;
 use crate::support::timeouts::LONG_TIMEOUT;
-use harness::{Cluster, eventually_async};
+use harness::{Cluster, eventually_async, http};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -50,16 +50,14 @@ impl Queues {
 
 /// Sends a JSON call on a new connection, and reads no more than the status of its response.
 async fn begin_call(url: &str, path: &str, body: &str) -> TcpStream {
-    let length = body.len();
-    let request =
-        format!("POST /v3/{path} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}");
+    let request = http::Request::post(url, &format!("/v3/{path}")).keep_alive().body(body);
 
     // A small receive buffer makes the member's send buffer fill up sooner.
     let socket = greedy::socket();
     socket.set_recv_buffer_size(8 << 10).unwrap();
     let address = url.trim_start_matches("http://").parse().unwrap();
     let mut stream = socket.connect(address).await.unwrap();
-    stream.write_all(request.as_bytes()).await.unwrap();
+    stream.write_all(&request.encode()).await.unwrap();
 
     let mut status = [0; 12];
     stream.read_exact(&mut status).await.unwrap();

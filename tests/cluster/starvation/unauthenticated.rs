@@ -1,7 +1,6 @@
 //! Unauthenticated requests must be cheap to serve, no matter how many arrive.
 
-use super::greedy::{DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS};
-use super::greedy::{frame, head, http2, message, send, size, until};
+use super::greedy::{head, http2, message, send, size, until};
 use super::target::Target;
 use crate::support::auth::{SECRET, enable_auth};
 use crate::support::client::{bounded, channel};
@@ -13,6 +12,7 @@ use detcd_proto::etcdserverpb::{AlarmRequest, AlarmType, AuthenticateRequest};
 use detcd_rpc::http::{page_paths, rpc_paths};
 use detcd_server::admission::Port;
 use futures::future::join_all;
+use harness::http2::{DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS, frame};
 use harness::{http, usage};
 use prost_reflect::DescriptorPool;
 use std::time::Duration;

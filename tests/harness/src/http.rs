@@ -60,9 +60,15 @@ impl Request {
     }
 
     /// Uses HTTP/1.1. Chunked responses are not decoded.
-    pub fn http_1_1(mut self) -> Request {
+    pub fn http_1_1(self) -> Request {
+        self.keep_alive().header("connection", "close")
+    }
+
+    /// Uses HTTP/1.1 and leaves the connection open. Use it with `encode`, because `send` waits for
+    /// the connection to close.
+    pub fn keep_alive(mut self) -> Request {
         self.version = "HTTP/1.1";
-        self.header("connection", "close")
+        self
     }
 
     /// Sets the `Host` header, which is otherwise the server's address.

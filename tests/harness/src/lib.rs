@@ -10,6 +10,7 @@
 //! | run commands in one shell, and get the output of each | [`ShellSession`] |
 //! | read a file of commands with their expected output | [`transcript`] |
 //! | send an HTTP request | [`http`] |
+//! | send and receive raw HTTP/2 frames | [`http2`] |
 //! | report that a test can't run on this machine | [`skip()`] |
 //!
 //! ```no_run
@@ -33,6 +34,7 @@ pub mod certificates;
 pub mod faults;
 pub mod forwarder;
 pub mod http;
+pub mod http2;
 pub mod simulator;
 pub mod terminal;
 pub mod transcript;
