@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use detcd_server::Handle;
-use detcd_state::mvcc::{Revision, Value};
+use detcd_state::mvcc::{Recheck, Revision, Value};
 use detcd_storage::data_file::Stored;
 use detcd_storage::record::RecordRevision;
 use sim_check::invariants::containment::{self, FOUND_WITHIN};
@@ -140,14 +140,12 @@ async fn is_in_data_file(server: &Handle, revision: Revision, value: &Bytes) -> 
 /// maintains incrementally. It is 0 without corruption.
 fn hash_difference(server: &Handle) -> u64 {
     let state = server.state.read();
-    let mut difference = 0_u64;
-    let mut next = Some(Revision::default());
-    while let Some(from) = next {
-        let step = state.store.recheck(from, usize::MAX);
-        difference = difference.wrapping_add(step.corruption);
-        next = step.next;
+    let mut recheck = Recheck::default();
+    loop {
+        if let Some(difference) = recheck.step(&state.store, usize::MAX) {
+            return difference;
+        }
     }
-    difference
 }
 
 /// Tells the Raft checker which corrupted members are intact again: their state hash is right for

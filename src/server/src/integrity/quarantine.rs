@@ -9,7 +9,7 @@ use detcd_env::Threshold;
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::recorder::Integrity;
 use detcd_env::{recorder, yield_now};
-use detcd_state::mvcc::Revision;
+use detcd_state::mvcc::Recheck;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -95,20 +95,21 @@ impl Quarantine {
     pub(crate) async fn recheck_once(&self) {
         // If a snapshot replaces the state meanwhile, the result is meaningless.
         let swaps = self.state.swaps();
-        let mut next = Some(Revision::default());
-        let mut corruption = 0_u64;
-        while let Some(from) = next {
-            {
+        let mut recheck = Recheck::default();
+        let corruption = loop {
+            let result = {
                 let state = self.state.read();
                 if self.state.swaps() != swaps {
                     return;
                 }
-                let step = state.store.recheck(from, STEP_RECORDS.get());
-                corruption = corruption.wrapping_add(step.corruption);
-                next = step.next;
-            }
+                recheck.step(&state.store, STEP_RECORDS.get())
+            };
             yield_now().await;
-        }
+
+            if let Some(corruption) = result {
+                break corruption;
+            }
+        };
 
         {
             let mut state = self.repairs.write();

@@ -154,7 +154,7 @@ impl MaintenanceService {
             let state = self.state.read();
             let hash = match state.store.hash_before_compaction(revision) {
                 Some(kept) => KvHash::Kept(kept),
-                None => KvHash::Pending(state.store.open_hash(revision)?),
+                None => KvHash::Pending(HashCursor::new(&state.store, revision)?),
             };
             (Some(self.status.header_at(state.store.revision())), hash)
         };
@@ -162,8 +162,7 @@ impl MaintenanceService {
         let result = match hash {
             KvHash::Kept(kept) => kept,
             KvHash::Pending(mut cursor) => loop {
-                let step =
-                    self.state.read().store.hash_step(&mut cursor, HASH_STEP_RECORDS.get())?;
+                let step = cursor.step(&self.state.read().store, HASH_STEP_RECORDS.get())?;
                 if let Some(result) = step {
                     break result;
                 }

@@ -29,11 +29,11 @@ impl Store {
     /// revision and the hashed revision.
     ///
     /// # Errors
-    /// Same as `open_hash`.
+    /// Same as `HashCursor::new`.
     pub fn hash_kv(&self, revision: i64) -> Result<(u32, i64, i64)> {
-        let mut cursor = self.open_hash(revision)?;
+        let mut cursor = HashCursor::new(self, revision)?;
         loop {
-            if let Some(result) = self.hash_step(&mut cursor, usize::MAX)? {
+            if let Some(result) = cursor.step(self, usize::MAX)? {
                 return Ok((result.hash, result.compact_revision, result.hash_revision));
             }
         }
@@ -44,135 +44,21 @@ impl Store {
         self.compaction_hashes.at(revision)
     }
 
-    /// Starts an incremental hash for `hash_step`. The cursor pins its records until dropped.
-    ///
-    /// # Errors
-    /// Returns `Compacted` if a positive `revision` is below the compact revision, or
-    /// `FutureRevision` if it is above the current revision.
-    pub fn open_hash(&self, revision: i64) -> Result<HashCursor> {
-        if revision > 0 && revision < self.compacted {
-            return Err(Error::Compacted);
-        }
-        if revision > self.revision {
-            return Err(Error::FutureRevision);
-        }
-
-        let revision = if revision <= 0 { self.revision } else { revision };
-        let crc = crc32c::crc32c(b"key");
-        let compacted = self.pins.pin(self.compacted);
-        Ok(HashCursor { revision, compacted, next: (0, 0), crc, crc_without_live: Some(crc) })
-    }
-
-    /// Continues a hash with at most `max_records` records.
-    ///
-    /// # Errors
-    /// `Compacted` when another store has replaced the one that was being hashed.
-    pub fn hash_step(
-        &self,
-        cursor: &mut HashCursor,
-        max_records: usize,
-    ) -> Result<Option<HashResult>> {
-        if !self.pins.owns(&cursor.compacted) {
-            return Err(Error::Compacted);
-        }
-
-        let mut buffer = Vec::new();
-        for (seen, record) in self.log.from(cursor.next.0, cursor.next.1).enumerate() {
-            if record.main > cursor.revision {
-                break;
-            }
-            if seen >= max_records {
-                cursor.next = (record.main, record.sub);
-                return Ok(None);
-            }
-            self.hash_record(cursor, record, &mut buffer);
-        }
-        Ok(Some(HashResult {
-            hash: cursor.crc_without_live.unwrap_or(cursor.crc),
-            compact_revision: cursor.compacted.revision(),
-            hash_revision: cursor.revision,
-        }))
-    }
-
-    /// Adds a record, if etcd would hash it. Up to the compact revision, etcd hashes only the
-    /// records that a compaction at the hashed revision would keep, and no tombstones.
-    fn hash_record(&self, cursor: &mut HashCursor, record: &Version, buffer: &mut Vec<u8>) {
-        let compacted = cursor.compacted.revision();
-        let is_old = record.main <= compacted;
-
-        // Exclude compacted records even if they have not been swept yet.
-        if is_old && (record.tombstone() || !self.is_newest_at(record, compacted)) {
-            return;
-        }
-
-        // etcd skips old records only if some key is live at the hashed revision. Until one is
-        // found, the hash is computed both ways.
-        let liveness_matters = is_old || cursor.crc_without_live.is_some();
-        let is_live =
-            liveness_matters && !record.tombstone() && self.is_newest_at(record, cursor.revision);
-        if is_live {
-            cursor.crc_without_live = None;
-        }
-
-        if is_live || !is_old {
-            cursor.crc = self.append_record(cursor.crc, record, buffer);
-        }
-        if let Some(crc) = &mut cursor.crc_without_live {
-            *crc = self.append_record(*crc, record, buffer);
-        }
-    }
-
-    /// Extends `crc` by a record's key and value in etcd's `key` bucket. Each compaction does this
-    /// for every record, so it encodes them in the caller's `buffer`, and allocates nothing.
-    fn append_record(&self, crc: u32, record: &Version, buffer: &mut Vec<u8>) -> u32 {
-        let (revision, len) = stored_key(record.main, u64::from(record.sub), record.tombstone());
-        buffer.clear();
-        buffer.extend_from_slice(&revision[..len]);
-
-        // etcd stores no value for the placeholder record of a restore with `--bump-revision`.
-        let key = self.keys.key(record.key);
-        if is_bump(key, &record.value, record.tombstone()) {
-            return crc32c::crc32c_append(crc, buffer);
-        }
-
-        // The fields of the `KeyValue` that come before the bytes of the value.
-        let numbers = self.log.numbers(record);
-        encode_length(KEY_FIELD, key.len(), buffer);
-        buffer.extend_from_slice(key);
-        if !record.tombstone() {
-            encode_number(CREATE_REVISION_FIELD, numbers.create_revision, buffer);
-            encode_number(MOD_REVISION_FIELD, record.main, buffer);
-            encode_number(VERSION_FIELD, numbers.version, buffer);
-        }
-        encode_length(VALUE_FIELD, record.value.len(), buffer);
-        let crc = crc32c::crc32c_append(crc, buffer);
-
-        // The value is hashed in place, or by its stored checksum if it is on disk.
-        let crc = match &record.value {
-            Value::Resident(value) => crc32c::crc32c_append(crc, value),
-            Value::Cold(location) => append_crc(crc, location.crc, location.len),
-        };
-
-        buffer.clear();
-        encode_number(LEASE_FIELD, numbers.lease, buffer);
-        crc32c::crc32c_append(crc, buffer)
-    }
-
     /// Schedules the hash for a compaction at `revision`, which must precede the sweep. As in etcd,
     /// it is skipped if the previous sweep is unfinished, so that back-to-back compactions cannot
     /// starve the sweep.
     pub(super) fn plan_compaction_hash(&mut self, revision: i64) {
-        // Skip the hash for a compaction at revision 0, because `open_hash` interprets 0 as the
+        // Skip the hash for a compaction at revision 0, because `HashCursor` interprets 0 as the
         // current revision.
         if self.swept == self.compacted && revision > 0 {
-            self.compaction_hashes.pending = self.open_hash(revision).ok();
+            self.compaction_hashes.pending = HashCursor::new(self, revision).ok();
         }
     }
 
     /// Continues the hash for the last compaction. Returns false if there is nothing to do.
     pub(super) fn hash_compaction(&mut self, max_records: usize) -> bool {
         let Some(mut cursor) = self.compaction_hashes.pending.take() else { return false };
-        match self.hash_step(&mut cursor, max_records) {
+        match cursor.step(self, max_records) {
             Ok(Some(result)) => {
                 self.compaction_hashes.keep(result);
             }
@@ -181,6 +67,118 @@ impl Store {
         }
         true
     }
+}
+
+impl HashCursor {
+    /// Starts an incremental hash for `step`. The cursor pins its records until dropped.
+    ///
+    /// # Errors
+    /// Returns `Compacted` if a positive `revision` is below the compact revision, or
+    /// `FutureRevision` if it is above the current revision.
+    pub fn new(store: &Store, revision: i64) -> Result<HashCursor> {
+        if revision > 0 && revision < store.compacted {
+            return Err(Error::Compacted);
+        }
+        if revision > store.revision {
+            return Err(Error::FutureRevision);
+        }
+
+        let revision = if revision <= 0 { store.revision } else { revision };
+        let crc = crc32c::crc32c(b"key");
+        let compacted = store.pins.pin(store.compacted);
+        Ok(HashCursor { revision, compacted, next: (0, 0), crc, crc_without_live: Some(crc) })
+    }
+
+    /// Continues a hash with at most `max_records` records.
+    ///
+    /// # Errors
+    /// `Compacted` when another store has replaced the one that was being hashed.
+    pub fn step(&mut self, store: &Store, max_records: usize) -> Result<Option<HashResult>> {
+        if !store.pins.owns(&self.compacted) {
+            return Err(Error::Compacted);
+        }
+
+        let mut buffer = Vec::new();
+        for (seen, record) in store.log.from(self.next.0, self.next.1).enumerate() {
+            if record.main > self.revision {
+                break;
+            }
+            if seen >= max_records {
+                self.next = (record.main, record.sub);
+                return Ok(None);
+            }
+            self.add_record(store, record, &mut buffer);
+        }
+        Ok(Some(HashResult {
+            hash: self.crc_without_live.unwrap_or(self.crc),
+            compact_revision: self.compacted.revision(),
+            hash_revision: self.revision,
+        }))
+    }
+
+    /// Adds a record, if etcd would hash it. Up to the compact revision, etcd hashes only the
+    /// records that a compaction at the hashed revision would keep, and no tombstones.
+    fn add_record(&mut self, store: &Store, record: &Version, buffer: &mut Vec<u8>) {
+        let compacted = self.compacted.revision();
+        let is_old = record.main <= compacted;
+
+        // Exclude compacted records even if they have not been swept yet.
+        if is_old && (record.tombstone() || !store.is_newest_at(record, compacted)) {
+            return;
+        }
+
+        // etcd skips old records only if some key is live at the hashed revision. Until one is
+        // found, the hash is computed both ways.
+        let liveness_matters = is_old || self.crc_without_live.is_some();
+        let is_live =
+            liveness_matters && !record.tombstone() && store.is_newest_at(record, self.revision);
+        if is_live {
+            self.crc_without_live = None;
+        }
+
+        if is_live || !is_old {
+            self.crc = append_record(store, self.crc, record, buffer);
+        }
+        if let Some(crc) = &mut self.crc_without_live {
+            *crc = append_record(store, *crc, record, buffer);
+        }
+    }
+}
+
+/// Extends `crc` by a record's key and value in etcd's `key` bucket. Each compaction does this
+/// for every record, so it encodes them in the caller's `buffer`, and allocates nothing.
+fn append_record(store: &Store, crc: u32, record: &Version, buffer: &mut Vec<u8>) -> u32 {
+    let (revision, len) = stored_key(record.main, u64::from(record.sub), record.tombstone());
+    buffer.clear();
+    buffer.extend_from_slice(&revision[..len]);
+
+    // etcd stores no value for the placeholder record of a restore with `--bump-revision`.
+    let key = store.keys.key(record.key);
+    if is_bump(key, &record.value, record.tombstone()) {
+        return crc32c::crc32c_append(crc, buffer);
+    }
+
+    // The fields of the `KeyValue` that come before the bytes of the value.
+    let numbers = store.log.numbers(record);
+    encode_length(KEY_FIELD, key.len(), buffer);
+    buffer.extend_from_slice(key);
+    if !record.tombstone() {
+        encode_number(CREATE_REVISION_FIELD, numbers.create_revision, buffer);
+        encode_number(MOD_REVISION_FIELD, record.main, buffer);
+        encode_number(VERSION_FIELD, numbers.version, buffer);
+    }
+    encode_length(VALUE_FIELD, record.value.len(), buffer);
+    let crc = crc32c::crc32c_append(crc, buffer);
+
+    // The value is hashed in place, or by its stored checksum if it is on disk.
+    let crc = match &record.value {
+        Value::Resident(value) => crc32c::crc32c_append(crc, value),
+        Value::Cold(location) => append_crc(crc, location.crc, location.len),
+    };
+
+    buffer.clear();
+    encode_number(LEASE_FIELD, numbers.lease, buffer);
+    crc32c::crc32c_append(crc, buffer)
 }
 
 /// Encodes an integer field. Protobuf omits it if it is 0.

@@ -83,7 +83,7 @@ pub use change::{Change, HistoryChunk, RangeResult};
 pub use hash_cursor::{HashCursor, HashResult};
 pub use memory::ResponseSize;
 pub use range::{Creations, RangeCursor};
-pub use recheck::Rechecked;
+pub use recheck::Recheck;
 pub use record::{ColdValues, Location, Record, RecordRef, Swept, Value};
 pub use response::{Operations, PendingResponse};
 pub use restore::{BorrowedRecord, Restore, Restored};

@@ -9,25 +9,28 @@ use crate::mvcc::revision::Revision;
 use crate::mvcc::store::Store;
 use bytes::Bytes;
 
-/// The result of one step of a recheck.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rechecked {
-    /// The revision at which to continue; None at the end.
-    pub next: Option<Revision>,
-    /// The difference between the state hash and the hash of these records; 0 if they are intact.
-    pub corruption: u64,
+/// An incremental pass that rehashes all records of one store, skipping cold values.
+#[derive(Debug, Default)]
+pub struct Recheck {
+    next: Revision,
+    corruption: u64,
+}
+
+impl Recheck {
+    /// Rehashes up to `max_records` more records. The last step returns the difference between the
+    /// state hash and the hash of the records, which is 0 if they are intact.
+    pub fn step(&mut self, store: &Store, max_records: usize) -> Option<u64> {
+        let next = store.step(self.next, i64::MAX, max_records, |record| {
+            self.corruption = self.corruption.wrapping_add(store.corruption_of(record));
+        });
+
+        let Some(next) = next else { return Some(self.corruption) };
+        self.next = next;
+        None
+    }
 }
 
 impl Store {
-    /// Rehashes up to `max_records` records starting at `from`, skipping cold values.
-    pub fn recheck(&self, from: Revision, max_records: usize) -> Rechecked {
-        let mut corruption = 0_u64;
-        let next = self.step(from, i64::MAX, max_records, |record| {
-            corruption = corruption.wrapping_add(self.corruption_of(record));
-        });
-        Rechecked { next, corruption }
-    }
-
     /// Whether the records from `from` to `last` still match their original digests.
     pub fn is_intact(&self, from: Revision, last: Revision) -> bool {
         self.log
@@ -112,13 +115,12 @@ mod tests {
     }
 
     fn corruption(store: &Store) -> u64 {
-        let mut next = Some(Revision::default());
-        let mut corruption = 0_u64;
-        while let Some(from) = next {
-            let step = store.recheck(from, 2);
-            (next, corruption) = (step.next, corruption.wrapping_add(step.corruption));
+        let mut recheck = Recheck::default();
+        loop {
+            if let Some(corruption) = recheck.step(store, 2) {
+                return corruption;
+            }
         }
-        corruption
     }
 
     #[test]
