@@ -2,7 +2,6 @@
 //
 //	fleets -detcd PATH -etcd PATH fleets       honest clients are never refused or evicted
 //	fleets -detcd PATH -detcdctl PATH limits   the limit holds; a response is complete or an error
-//	fleets -detcd PATH -before PATH speed      the throughput of two builds
 //
 // Each part prints a Markdown table, and the exit status is 1 if any case failed. Throughput is
 // reported but never fails a case. Requires Linux, and root to create cgroups.
@@ -31,7 +30,6 @@ var (
 	detcdPath    = flag.String("detcd", "", "the detcd under test")
 	detcdctlPath = flag.String("detcdctl", "", "the detcdctl under test, for limits")
 	etcdPath     = flag.String("etcd", "", "the etcd to compare with, for fleets")
-	beforePath   = flag.String("before", "", "the detcd to compare with, for speed")
 	casePattern  = flag.String("run", "", "a regular expression that selects cases by name")
 	firstPort    = flag.Int("ports", 30000, "the first of the 1,000 ports that servers may use")
 	useCgroups   = flag.Bool("cgroups", true, "have the kernel enforce the limits, if it can")
@@ -42,7 +40,7 @@ func main() {
 	log.SetFlags(0)
 	flag.Parse()
 	if flag.NArg() != 1 {
-		log.Fatal("usage: fleets [flags] fleets|limits|speed")
+		log.Fatal("usage: fleets [flags] fleets|limits")
 	}
 	selection, err := regexp.Compile(*casePattern)
 	if err != nil {
@@ -63,9 +61,6 @@ func main() {
 		requireBinaries("detcd", "detcdctl")
 		probeCgroups()
 		runLimits(ctx, selection, results)
-	case "speed":
-		requireBinaries("detcd", "before")
-		runSpeed(ctx, selection, results)
 	default:
 		log.Fatalf("there is no part %q", flag.Arg(0))
 	}
