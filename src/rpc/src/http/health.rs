@@ -68,7 +68,7 @@ impl Check {
                 Some(reason) => Some(reason),
                 None if self == Check::SerializableRead => read(pages, true).await,
                 // While no quorum can commit, reads succeed even though every write hangs.
-                None => match wal_stall(pages) {
+                None => match write_stall(pages) {
                     Some(reason) => Some(reason),
                     None => read(pages, false).await,
                 },
@@ -124,7 +124,7 @@ pub(crate) async fn unhealthy(
     }
 
     // Liveness probes set `serializable`, and a restart would not fix a stalled disk.
-    if !serializable && let Some(reason) = wal_stall(pages) {
+    if !serializable && let Some(reason) = write_stall(pages) {
         return Some(reason);
     }
     if !serializable && !pages.status.has_leader() {
@@ -133,15 +133,27 @@ pub(crate) async fn unhealthy(
     read(pages, serializable).await.map(|error| format!("RANGE ERROR:{error}"))
 }
 
-/// Returns a probe's failure reason if the WAL is stalled. Other disk operations do not count:
-/// a frozen disk blocks the flight recorder even on an idle member, where etcd would write nothing.
-fn wal_stall(pages: &Pages) -> Option<String> {
-    let seconds = pages.metrics.wal_stall_seconds.get().unsigned_abs();
-    let limit = WAL_STALL_MAX.max(pages.settings.request_timeout());
-    if Duration::from_secs(seconds) < limit || pages.internals.space.is_disk_full() {
+/// Returns a probe's failure reason if writes are stalled, on this member's WAL or on a quorum.
+/// Other disk operations do not count: a frozen disk blocks the flight recorder even on an idle
+/// member, where etcd would write nothing.
+fn write_stall(pages: &Pages) -> Option<String> {
+    if pages.internals.space.is_disk_full() {
         return None;
     }
-    Some(format!("DISK STALLED: a WAL write has been pending for {seconds} s"))
+
+    let limit = WAL_STALL_MAX.max(pages.settings.request_timeout());
+    let seconds = pages.metrics.wal_stall_seconds.get().unsigned_abs();
+    if Duration::from_secs(seconds) >= limit {
+        return Some(format!("DISK STALLED: a WAL write has been pending for {seconds} s"));
+    }
+
+    // The extra second lets a local stall, which is the more specific reason, be reported first.
+    let view = pages.status.view();
+    let seconds = (pages.clock.now() - view.committed_at).as_secs();
+    if view.leader != 0 && view.commit < view.last_index && Duration::from_secs(seconds) > limit {
+        return Some(format!("COMMIT STALLED: no quorum has accepted a write for {seconds} s"));
+    }
+    None
 }
 
 /// Records a check's result in the metrics.

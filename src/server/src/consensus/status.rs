@@ -23,6 +23,8 @@ pub struct View {
     pub is_learner: bool,
     pub last_index: Index,
     pub commit: Index,
+    /// When the commit index last advanced, or had no entry to advance to.
+    pub committed_at: Mono,
     pub applied: Index,
     /// The number of linearizable reads waiting for their read index.
     pub readers: usize,

@@ -775,7 +775,11 @@ impl Node {
         let readers = self.reads.count();
         let limit = self.handles.context.settings.limits.max_waiting_reads;
         assert!(readers <= limit, "{readers} pending reads exceed the limit of {limit}");
+        let now = self.handles.context.clock.now();
         self.handles.status.update(|view| {
+            if view.commit == view.last_index || view.commit != self.core.commit_index() {
+                view.committed_at = now;
+            }
             view.last_index = self.core.last_index();
             view.commit = self.core.commit_index();
             view.readers = readers;
