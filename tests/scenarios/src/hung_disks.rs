@@ -47,7 +47,29 @@ fn undecidable_renewal_times_out_without_blocking_its_stream() {
 }
 
 #[test]
-fn readyz_fails_on_members_whose_wal_is_frozen() {
+fn many_stuck_renewals_do_not_fill_their_stream() {
+    Scenario::new().members(1).run(async |cluster| {
+        let client = cluster.client(0);
+        let revoked = client.grant(10).await.unwrap();
+        let kept = client.grant(10).await.unwrap();
+        let stream = client.keep_alive_stream().await.unwrap();
+
+        let frozen = cluster.freeze_disk(0);
+        client.with_timeout(millis(100)).revoke(revoked).await.unwrap_err();
+        let stuck = join_all((0..300).map(|_| stream.renew(revoked)));
+        let renew_kept = async {
+            sleep(millis(100)).await;
+            assert_eq!(timeout(secs(2), stream.renew(kept)).await.unwrap().unwrap(), 10);
+            frozen.end();
+        };
+
+        let (ttls, ()) = join(stuck, renew_kept).await;
+        assert!(ttls.into_iter().all(|ttl| ttl.unwrap() == 0));
+    });
+}
+
+#[test]
+fn readyz_fails_while_a_quorum_of_disks_is_frozen() {
     Scenario::new().run(async |cluster| {
         cluster.move_leader(0).await.unwrap();
         sleep(secs(1)).await;
@@ -56,8 +78,8 @@ fn readyz_fails_on_members_whose_wal_is_frozen() {
         cluster.freeze_disk(0);
         cluster.freeze_disk(1);
         cluster.client(2).put("k", "v").await.unwrap_err();
-        sleep(secs(4)).await;
-        for member in [0, 1] {
+        sleep(secs(5)).await;
+        for member in cluster.members() {
             assert_eq!(status(member, "/readyz").await, 503);
             assert_eq!(status(member, "/livez").await, 200);
         }

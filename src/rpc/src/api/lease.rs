@@ -14,13 +14,15 @@ use detcd_proto::{Error, to_status};
 use detcd_server::audit::{Origin, Subject};
 use detcd_server::{Caller, LeaseService, Lifecycle};
 use detcd_state::auth::Credentials;
+use futures::FutureExt;
 use futures::stream::{self, Stream, StreamExt};
 use prost::Message;
+use std::pin::pin;
 use std::sync::Arc;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tonic::{Request, Status};
 
-/// The maximum number of concurrent keep-alives per stream.
+/// The maximum number of concurrent keep-alives per stream, not counting those that are stuck.
 const ALIVES_UNDER_WAY: Threshold = Threshold::new("lease/alives-under-way", 256, 1);
 /// The memory charged for each in-flight keep-alive.
 const ALIVE_BYTES: usize = 1 << 10;
@@ -77,6 +79,7 @@ pub(super) async fn keep_alive(
     let counters = call.method.counters.clone();
     let failures = &interceptor.metrics.server_stream_failures_total;
     let failures = failures.with_label_values(&["receive", "lease-keepalive"]);
+    let slots = Arc::new(Semaphore::new(ALIVES_UNDER_WAY.get()));
     let mut last_done = None;
     let responses = until_closing(requests, interceptor.lifecycle.clone())
         .inspect(move |request| {
@@ -84,12 +87,14 @@ pub(super) async fn keep_alive(
                 counters.received(request.encoded_len());
             }
         })
-        .map(move |request| {
+        .then(move |request| slots.clone().acquire_owned().map(|slot| (request, slot.ok())))
+        .map(move |(request, slot)| {
             let (done, on_done) = oneshot::channel();
-            let position = Position { previous: last_done.replace(on_done), _done: done };
+            let position = Position { previous: last_done.replace(on_done), slot, _done: done };
             renew_in_order(stream.clone(), request, position)
         })
-        .buffer_unordered(ALIVES_UNDER_WAY.get())
+        // The slots limit how fast stuck renewals accumulate, and the request timeout ends them.
+        .buffer_unordered(usize::MAX)
         .inspect(move |response| {
             if response.is_err() {
                 failures.inc();
@@ -128,6 +133,8 @@ struct KeepAliveStream {
 /// A renewal's position in its stream. Dropping it lets the next response follow.
 struct Position {
     previous: Option<oneshot::Receiver<()>>,
+    /// Released early if the renewal is stuck, so that the stream keeps reading requests.
+    slot: Option<OwnedSemaphorePermit>,
     _done: oneshot::Sender<()>,
 }
 
@@ -140,12 +147,19 @@ async fn renew_in_order(
     request: Result<LeaseKeepAliveRequest, Status>,
     mut position: Position,
 ) -> Result<LeaseKeepAliveResponse, Status> {
-    let response = renew(&stream, request).await;
+    // The shortest TTL is one and a half election timeouts.
+    let limit = stream.interceptor.settings.election_timeout / 2;
+    let mut renewal = pin!(renew(&stream, request));
+    let response = match stream.interceptor.clock.within(limit, renewal.as_mut()).await {
+        Some(response) => response,
+        None => {
+            drop(position.slot.take());
+            renewal.await
+        }
+    };
 
     if let Some(previous) = position.previous.take() {
         if response.is_ok() {
-            // The shortest TTL is one and a half election timeouts.
-            let limit = stream.interceptor.settings.election_timeout / 2;
             stream.interceptor.clock.within(limit, previous).await;
         } else {
             // An error ends the stream, and would discard the previous response.
