@@ -2,11 +2,12 @@
 //! incorrect echoes and requests that outlive the connection.
 #![no_main]
 
+use detcd_env::locks::Mutex;
 use detcd_net::http2::{Call, Calls, Driver, Frame, Head, SETTINGS, Session, Settings};
 use libfuzzer_sys::fuzz_target;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, WriteHalf};
 use tonic::codegen::http::Response;
 

@@ -3,6 +3,7 @@
 use crate::summary::{self, duration};
 use crate::{run, threads};
 use anyhow::{Result, bail};
+use detcd_env::locks::Mutex;
 use sim_check::coverage::{self, Coverage};
 use sim_check::guarantee::Violation;
 use sim_check::outcome::{Outcome, Totals};
@@ -10,7 +11,6 @@ use sim_machine::random::SimRng;
 use sim_plan::Plan;
 use sim_plan::options::{Mode, Size};
 use std::str::FromStr;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -156,7 +156,7 @@ impl Sweep {
         let began = Instant::now();
         threads::run(self.jobs, || self.work(began, &begun_seeds, &report));
 
-        let mut report = report.into_inner().expect("lock poisoned");
+        let mut report = report.into_inner();
         report.failures.sort_by_key(|(seed, _)| *seed);
         report.took = began.elapsed();
         report
@@ -178,7 +178,7 @@ impl Sweep {
                 println!("{}", failure(seed, violation, self.plans));
             }
 
-            let mut report = report.lock().expect("lock poisoned");
+            let mut report = report.lock();
             report.add(seed, outcome);
             if began.elapsed() >= report.took + PROGRESS_INTERVAL {
                 report.took = began.elapsed();

@@ -11,6 +11,7 @@ pub(crate) mod tracer;
 mod transfer;
 mod triggers;
 
+use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::{Clock, Signal};
 use detcd_state::apply::operations::FEATURE_VERSION;
 use detcd_timeline::record::{Loss, TimedEvent, What};
@@ -28,7 +29,7 @@ use sim_machine::time::Nanos;
 use sim_plan::Plan;
 use std::collections::BTreeMap;
 use std::fmt::Arguments;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use tokio::time::Instant;
 
 /// What the simulator knows about one member, mostly from the events that the member reports.
@@ -223,7 +224,7 @@ impl SharedEventLog {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, EventLog> {
-        self.event_log.lock().expect("lock poisoned")
+        self.event_log.lock()
     }
 
     /// Records an event for the timeline, if one is wanted.

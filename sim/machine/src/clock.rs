@@ -4,12 +4,13 @@
 //! tasks that sleep on the clock are woken and compute their remaining time again.
 
 use crate::timer::{Alarm, Timer};
+use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::{Clock, Mono};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -110,7 +111,7 @@ impl SimClock {
     }
 
     fn state(&self) -> MutexGuard<'_, ClockState> {
-        self.state.lock().expect("lock poisoned")
+        self.state.lock()
     }
 
     /// Sets a hook that is called with the record count whenever the node scans records. The hook

@@ -4,10 +4,11 @@
 //! frequent polling causes many spurious wakeups. This timer passes the runtime an [`Alarm`] as its
 //! waker, which wakes the task once, or not at all if the timer was dropped.
 
+use detcd_env::locks::Mutex;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep};
@@ -29,7 +30,7 @@ impl Alarm {
     /// Marks the timer as needing another poll, and wakes the task that waits for it.
     pub fn notify(&self) {
         self.fired.store(true, Ordering::SeqCst);
-        let waiting = self.waiting.lock().expect("lock poisoned").take();
+        let waiting = self.waiting.lock().take();
         if let Some(waker) = waiting {
             waker.wake();
         }
@@ -37,7 +38,7 @@ impl Alarm {
 
     /// Sets the task that `notify` wakes, or none.
     fn set_waker(&self, waker: Option<&Waker>) {
-        let mut waiting = self.waiting.lock().expect("lock poisoned");
+        let mut waiting = self.waiting.lock();
         match (&mut *waiting, waker) {
             (Some(old), Some(new)) => old.clone_from(new),
             (waiting, new) => *waiting = new.cloned(),

@@ -4,10 +4,11 @@ use crate::name::Name;
 use crate::store::Store;
 use bytes::Bytes;
 use detcd_env::Disk;
+use detcd_env::locks::Mutex;
 use futures::future::BoxFuture;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 const LOCK_FILE: &str = "archive.lock";
 /// A file has this suffix until it is complete and synced.
@@ -62,7 +63,7 @@ impl Directory {
             && !self.disk.exists(&self.path).await?
         {
             let renewed = create_and_lock(&*self.disk, &self.path).await?;
-            *lock.lock().expect("lock should not be poisoned") = renewed;
+            *lock.lock() = renewed;
         }
         Ok(())
     }

@@ -4,6 +4,7 @@
 
 use crate::clock::{Clock, Mono};
 use crate::disk::{Disk, DiskFuture, File};
+use crate::locks::{Mutex, MutexGuard};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::task::AtomicWaker;
@@ -12,7 +13,7 @@ use std::future::poll_fn;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
@@ -107,7 +108,7 @@ impl DiskMonitor {
     }
 
     fn operations(&self) -> MutexGuard<'_, Vec<Weak<Operation>>> {
-        self.operations.lock().expect("lock poisoned")
+        self.operations.lock()
     }
 }
 

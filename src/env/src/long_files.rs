@@ -5,13 +5,14 @@
 //! files of one large compaction. Instead, the file is unlinked but kept open, and a background
 //! thread truncates it in small steps.
 
+use crate::locks::Mutex;
 use crate::platform;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -83,7 +84,7 @@ impl Remover {
 
     /// Returns the thread's queue, starting the thread if needed, or `None` if that fails.
     fn queue(&self) -> Option<SyncSender<Removed>> {
-        let mut queue = self.queue.lock().expect("lock poisoned");
+        let mut queue = self.queue.lock();
         if queue.is_none() {
             let (sender, files) = sync_channel(WAITING_MAX);
             let thread = thread::Builder::new().name("remove".to_string());

@@ -3,6 +3,7 @@
 use crate::descriptors;
 use crate::disk::{Disk, DiskFuture, File};
 use crate::disk_threads::{ClosedLater, DiskThreads};
+use crate::locks::Mutex;
 use crate::long_files::Remover;
 use crate::platform;
 use crate::sync_thread::{PendingSync, SyncThread};
@@ -14,8 +15,8 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// A disk backed by the operating system's file system.
@@ -327,7 +328,7 @@ impl RealFile {
 
     /// Passes a write to the sync thread. The returned future completes once it is durable.
     fn send_to_sync_thread(&self, offset: u64, data: Bytes) -> io::Result<PendingSync> {
-        let mut slot = self.sync_thread.lock().expect("lock poisoned");
+        let mut slot = self.sync_thread.lock();
         let thread = match slot.take() {
             Some(thread) => thread,
             None => SyncThread::start(self.file.clone())?,

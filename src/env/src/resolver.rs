@@ -8,6 +8,7 @@
 //! are still used for dialing, but no longer for authenticating incoming connections.
 
 use crate::clock::{Clock, Mono, RealClock};
+use crate::locks::Mutex;
 use crate::names::{Names, SystemNames};
 use crate::rate_limiter::RateLimiter;
 use crate::signal::Signal;
@@ -16,7 +17,7 @@ use futures::future::{BoxFuture, select_ok};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The minimum interval between lookups of a name. Lookups that take longer are logged as slow.
@@ -257,7 +258,7 @@ impl<T: Clone + Default> Entry<T> {
     /// Returns the entry of `key`. To add one to a full cache, evicts the entry with the oldest
     /// lookup.
     fn get_or_insert(cache: &Cache<T>, key: &str) -> Arc<Entry<T>> {
-        let mut entries = cache.lock().expect("lock poisoned");
+        let mut entries = cache.lock();
         if entries.len() >= ENTRIES_MAX && !entries.contains_key(key) {
             let oldest = entries.values().min_by_key(|entry| entry.lookups.get().last_started_at);
             let oldest_key = oldest.expect("full cache should have an entry").key.clone();
@@ -312,7 +313,7 @@ mod tests {
     impl Names for Scripted {
         fn addresses(&self, _: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
             let (sender, found) = oneshot::channel();
-            self.0.lock().unwrap().push(sender);
+            self.0.lock().push(sender);
             let outcome = |found: Result<Vec<SocketAddr>, _>| match found {
                 Ok(found) if found.is_empty() => Err(io::ErrorKind::NotFound.into()),
                 found => found.map_err(|_| io::Error::other("no such host")),
@@ -327,12 +328,12 @@ mod tests {
 
     impl Scripted {
         fn running(&self) -> usize {
-            self.0.lock().unwrap().len()
+            self.0.lock().len()
         }
 
         /// Completes the newest lookup. Address 0 means that the name does not exist.
         async fn end(&self, found: Option<u8>) {
-            let sender = self.0.lock().unwrap().pop().unwrap();
+            let sender = self.0.lock().pop().unwrap();
             match found {
                 Some(0) => sender.send(Vec::new()).unwrap(),
                 Some(last) => sender.send(address(last)).unwrap(),

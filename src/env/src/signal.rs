@@ -20,7 +20,7 @@ impl<T: Clone> Signal<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, T> {
-        self.value.lock().expect("lock poisoned")
+        self.value.lock()
     }
 
     /// A copy of the current value.

@@ -81,13 +81,13 @@ impl Drop for SyncThread {
 
 impl Queue {
     fn change(&self, change: impl FnOnce(&mut Jobs)) {
-        change(&mut self.jobs.lock().expect("lock poisoned"));
+        change(&mut self.jobs.lock());
         self.changed.notify_one();
     }
 
     /// Waits for the next job. Returns `None` once the file has been closed.
     fn next(&self) -> Option<Job> {
-        let jobs = self.jobs.lock().expect("lock poisoned");
+        let jobs = self.jobs.lock();
         let woken =
             self.changed.wait_while(jobs, |jobs: &mut Jobs| jobs.waiting.is_empty() && !jobs.ended);
         woken.expect("lock poisoned").waiting.pop_front()

@@ -86,7 +86,7 @@ pub fn batched<F: Future + Unpin>(mut work: F) -> impl Future<Output = F::Output
 
 impl Mailbox {
     fn lock(&self) -> MutexGuard<'_, Lists> {
-        self.0.lock().expect("lock poisoned")
+        self.0.lock()
     }
 
     /// Calls `add` with the lists locked, then releases the lock and wakes the `relay` task.

@@ -14,7 +14,7 @@ impl SharedRng {
     }
 
     pub(crate) fn draw(&self) -> u64 {
-        self.0.lock().expect("lock poisoned").random()
+        self.0.lock().random()
     }
 
     /// Like `draw`, for an ID that must not repeat after a VM revert has rewound the generator.

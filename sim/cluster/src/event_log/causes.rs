@@ -2,6 +2,7 @@
 //! repair or alarm that a member reports is explained by one of them.
 
 use super::{EventLog, SharedEventLog};
+use detcd_env::locks::MutexGuard;
 use detcd_env::recorder::{Event, Integrity, RoleName};
 use sim_check::causes::conditions::{Condition, Leadership};
 use sim_check::causes::ledger::{ALL, Ledger};
@@ -10,7 +11,6 @@ use sim_check::guarantee::Guarantee;
 use sim_check::invariants::raft::{MemberSet, has};
 use sim_machine::time::{MILLISECOND, Nanos};
 use sim_plan::Plan;
-use std::sync::MutexGuard;
 use std::time::Duration;
 
 impl SharedEventLog {

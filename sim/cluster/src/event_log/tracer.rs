@@ -3,10 +3,11 @@
 //! Tracing must not change the run, so this code spawns no tasks and uses no random numbers.
 
 use super::{EventLog, SharedEventLog};
+use detcd_env::locks::Mutex;
 use detcd_env::recorder::{Event, Recorder};
 use sim_machine::time::Nanos;
 use std::fmt::{Debug, Display, Write};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use tokio::time::Instant;
 use tracing::field::Field;
 
@@ -60,7 +61,7 @@ impl Tracer {
     fn update(&self, change: impl FnOnce(&mut EventLog)) {
         // The lock is held if a checker is calling server code, which is not the member's activity.
         if let Some(event_log) = self.event_log.upgrade()
-            && let Ok(mut event_log) = event_log.try_lock()
+            && let Some(mut event_log) = event_log.try_lock()
         {
             change(&mut event_log);
         }

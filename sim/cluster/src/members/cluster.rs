@@ -14,6 +14,7 @@ use crate::network::resets::Breaks;
 use crate::network::sockets;
 use crate::owned::Owned;
 use detcd_env::ProcessSignal;
+use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::log::Condition;
 use detcd_server::Handle as ServerHandle;
 use detcd_state::membership::member_id;
@@ -39,8 +40,8 @@ use sim_plan::options::Options;
 use sim_plan::settings::{Start, TOKEN};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -320,7 +321,7 @@ impl Cluster {
 
         let runtime = &self.inner.runtime;
         let node = runtime.create_node().name(format!("c{client}")).ip(ip.into()).build();
-        self.inner.clients.lock().expect("not poisoned").push(node.id());
+        self.inner.clients.lock().push(node.id());
         node
     }
 
@@ -331,11 +332,11 @@ impl Cluster {
 
     /// Registers a task of a client, for which the run waits before it ends.
     pub(crate) fn add_task(&self, task: JoinHandle<()>) {
-        self.inner.tasks.lock().expect("not poisoned").push(task);
+        self.inner.tasks.lock().push(task);
     }
 
     pub fn take_tasks(&self) -> Vec<JoinHandle<()>> {
-        std::mem::take(&mut *self.inner.tasks.lock().expect("not poisoned"))
+        std::mem::take(&mut *self.inner.tasks.lock())
     }
 
     /// When the faults and the clients of the current phase end.
@@ -625,7 +626,7 @@ impl Cluster {
 
     /// The nodes of all clients.
     fn client_nodes(&self) -> Vec<NodeId> {
-        self.inner.clients.lock().expect("not poisoned").clone()
+        self.inner.clients.lock().clone()
     }
 
     /// Ends all faults of a member: it runs, and its disk and its clock work as usual.

@@ -9,6 +9,7 @@ use detcd_config::log::{LogOutput, LogRotation};
 use detcd_config::settings::Config;
 use detcd_config::url::Url;
 use detcd_daemon::{self as daemon, Host, HostError, Logs, Ports};
+use detcd_env::locks::Mutex;
 use detcd_env::log::{Lines, MemOutput};
 use detcd_env::recorder::{Both, NoRecorder};
 use detcd_env::{Clock, Env, MemDisk, ProcessSignal, ProcessSignals, SeededSecrets};
@@ -26,7 +27,7 @@ use sim_plan::settings::{self, CONFIG_FILE, CommandLine, Flags};
 use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tracing::span::{Attributes, Id, Record};
@@ -94,7 +95,7 @@ impl Machine {
         let CommandLine { args, variables, file } = CommandLine::new(self.options.source, flags);
         self.config_file = file;
         let code = daemon::run(&args, &variables, &self).await.report(&self);
-        (code, self.last_line.into_inner().expect("lock poisoned"))
+        (code, self.last_line.into_inner())
     }
 
     async fn bind(&self, urls: &[Url]) -> io::Result<Vec<Box<dyn Listen>>> {
@@ -128,7 +129,7 @@ impl Host for Machine {
     }
 
     fn signals(&self) -> io::Result<Box<dyn ProcessSignals>> {
-        let signals = self.signals.lock().expect("lock poisoned").take();
+        let signals = self.signals.lock().take();
         Ok(Box::new(signals.expect("a machine runs one process")))
     }
 
@@ -204,7 +205,7 @@ impl Host for Machine {
     }
 
     fn print_last(&self, text: &str) {
-        *self.last_line.lock().expect("lock poisoned") = text.to_string();
+        *self.last_line.lock() = text.to_string();
     }
 }
 

@@ -8,6 +8,7 @@ use crate::network::addresses::{SECOND_PEER_PORT, peer_address};
 use crate::network::host_names;
 use crate::network::host_names::{peer_ports, peer_urls};
 use crate::network::resets::{Breaks, ResettablePeer};
+use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::log::MemOutput;
 use detcd_env::{Env, ProcessSignal, SeededSecrets};
 use detcd_server::{Handle as ServerHandle, StartError, StopReason};
@@ -24,7 +25,7 @@ use sim_plan::Plan;
 use sim_plan::options::Options;
 use sim_plan::settings;
 use sim_plan::settings::{Start, TOKEN};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// Everything that a member's process is started with. It outlives the process.
@@ -160,7 +161,7 @@ impl From<&StartError> for StopKind {
 
 impl Slot {
     pub(super) fn state(&self) -> MutexGuard<'_, SlotState> {
-        self.state.lock().expect("lock poisoned")
+        self.state.lock()
     }
 
     /// Notifies the supervisor when an armed disk crash fires.
@@ -171,7 +172,7 @@ impl Slot {
         let event_log = self.event_log.clone();
 
         self.disk.on_crash(move || {
-            let boot = state.lock().expect("not held while the disk works").boots;
+            let boot = state.lock().boots;
             event_log.reach("crash at a disk operation");
             event_log.add_cause(Cause::Crash, 1 << member);
             let reason = "the power failed at a disk operation".to_string();

@@ -5,6 +5,7 @@
 //! drop their calls themselves (`SharedEventLog::unless_reset`).
 
 use crate::event_log::SharedEventLog;
+use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::peer_server::Peer;
 use detcd_proto::raftpb::raft_message::Payload;
@@ -16,7 +17,7 @@ use sim_check::causes::Cause;
 use sim_check::causes::ledger::ALL;
 use sim_check::invariants::containment;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -79,7 +80,7 @@ impl Breaks {
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.0.lock().expect("lock poisoned")
+        self.0.lock()
     }
 }
 

@@ -4,9 +4,10 @@
 use crate::disk::pages::Pages;
 use crate::random::SimRng;
 use detcd_env::SECTOR_BYTES;
+use detcd_env::locks::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 /// A file change that is not yet durable.
 pub(crate) enum Change {
@@ -38,7 +39,7 @@ pub(crate) struct FileRef(Arc<Mutex<Inode>>);
 
 impl FileRef {
     pub(crate) fn get(&self) -> MutexGuard<'_, Inode> {
-        self.0.lock().expect("lock poisoned")
+        self.0.lock()
     }
 
     pub(crate) fn is(&self, other: &FileRef) -> bool {

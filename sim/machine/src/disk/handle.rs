@@ -4,10 +4,11 @@ use crate::disk::faults::Operation;
 use crate::disk::filesystem::{Change, FileRef, NameChange};
 use crate::disk::{DiskState, OpenedFile, RemovedFile, SimDisk, device_error, machine_down};
 use bytes::Bytes;
+use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::{Disk, DiskFuture, File, WholeBlocks};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -428,7 +429,7 @@ impl SimFile {
             return Ok(false);
         }
 
-        let mut blocks = self.blocks.lock().expect("lock poisoned");
+        let mut blocks = self.blocks.lock();
         let blocks = blocks.get_or_insert_with(|| WholeBlocks::new(self.file.get().cached.len()));
         blocks.append(
             (offset, data),

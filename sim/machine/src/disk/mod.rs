@@ -22,11 +22,12 @@ pub(crate) use handle::is_caller_blocking;
 use crate::disk::faults::{DiskCounters, DiskFaults, Operation};
 use crate::disk::filesystem::{FileRef, NameChange, Tree};
 use crate::random::SimRng;
+use detcd_env::locks::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -274,7 +275,7 @@ impl SimDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, DiskState> {
-        self.state.lock().expect("lock poisoned")
+        self.state.lock()
     }
 
     /// Updates the fault configuration.

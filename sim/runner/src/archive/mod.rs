@@ -10,6 +10,7 @@ mod store;
 
 use detcd_archive::{Archive, Archiver, Error, Event, Settings};
 use detcd_client::Config;
+use detcd_env::locks::Mutex;
 use detcd_env::{Disk, MemDisk};
 use futures::executor::block_on;
 use sim_check::generator::PASSWORDS;
@@ -23,8 +24,8 @@ use sim_machine::random::SimRng;
 use sim_machine::time::{Nanos, SECOND};
 use sim_machine::timer::sleep;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::SimStore;
 
@@ -147,7 +148,7 @@ impl Backup {
         let revision = status.archived_revision;
 
         // A repeated report is not a new promise: the archiver may not know that it was replaced.
-        let mut promises = self.promises.lock().expect("mutex poisoned");
+        let mut promises = self.promises.lock();
         if promises
             .last()
             .is_none_or(|last| last.generation != generation || last.revision != revision)

@@ -40,7 +40,7 @@ pub(super) async fn run(backup: Arc<Backup>, mut rng: SimRng) {
 
 /// Checks the archive after the last archiver has ended.
 pub(super) async fn check_at_rest(backup: &Backup) {
-    let last = backup.promises.lock().expect("mutex poisoned").last().copied();
+    let last = backup.promises.lock().last().copied();
     let last = last.expect("the archiver has caught up");
     check_promise(backup, Promise { expires_at: Nanos::MAX, ..last }).await;
 
@@ -61,7 +61,7 @@ pub(super) async fn check_at_rest(backup: &Backup) {
 /// The promises that will hold for about as long as a restore takes, the oldest first.
 fn valid_promises(backup: &Backup) -> Vec<Promise> {
     let soon = backup.cluster.event_log().now() + 100 * MILLISECOND;
-    let promises = backup.promises.lock().expect("mutex poisoned");
+    let promises = backup.promises.lock();
     promises.iter().filter(|promise| promise.expires_at > soon).copied().collect()
 }
 

@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 use detcd_archive::Store;
+use detcd_env::locks::{Mutex, MutexGuard};
 use futures::future::BoxFuture;
 use sim_machine::random::SimRng;
 use sim_machine::timer::sleep;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum delay after which a failed change may still take effect.
@@ -79,7 +80,7 @@ impl SimStore {
     }
 
     pub(super) fn bucket(&self) -> MutexGuard<'_, Bucket> {
-        self.bucket.lock().expect("mutex poisoned")
+        self.bucket.lock()
     }
 
     /// Simulates the latency and possible loss of one message.

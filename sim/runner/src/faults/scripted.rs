@@ -92,7 +92,7 @@ impl Faults {
     pub fn begin(&self, fault: Fault) -> usize {
         let members = self.members_of(&fault);
         let setting = (fault.class(), members.clone());
-        let conflicts = self.overrides.lock().expect("mutex poisoned").contains(&setting);
+        let conflicts = self.overrides.lock().contains(&setting);
         assert!(!conflicts, "{OVERLAP}");
         self.end_if(|other| other.shares_setting(&fault, &members));
 

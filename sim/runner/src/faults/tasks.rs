@@ -1,6 +1,7 @@
 //! Executes a plan's faults. Each runs in its own task, which also ends the fault.
 
 use super::{corruption, crashes, daemon, disk_corruption, freeze};
+use detcd_env::locks::Mutex;
 use detcd_timeline::record::What;
 use madsim::task::NodeId;
 use sim_check::causes::Cause;
@@ -22,7 +23,7 @@ use sim_plan::options::USUAL_CLOCK_RATES;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -106,13 +107,13 @@ pub(crate) async fn execute(
     let setting = loop {
         let members = describe::aimed_at(&action.fault, |target| cluster.resolve(target));
         let setting = (action.fault.class(), members);
-        if overrides.lock().expect("mutex poisoned").insert(setting.clone()) {
+        if overrides.lock().insert(setting.clone()) {
             break setting;
         }
         sleep_ms(10).await;
     };
     inject(cluster, number, action).await;
-    overrides.lock().expect("mutex poisoned").remove(&setting);
+    overrides.lock().remove(&setting);
 }
 
 /// Begins the fault of `action`, and returns when it is over. `number` names it in the timeline.

@@ -1,6 +1,7 @@
 //! The part of Kubernetes that the members see: the API server, and the pods with their volumes.
 
 use super::observer::Observer;
+use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::{Env, ProcessSignal, SeededSecrets};
 use detcd_server::{Kubernetes, KubernetesError};
 use futures::future::BoxFuture;
@@ -22,7 +23,7 @@ use sim_plan::Plan;
 use sim_plan::options::Options;
 use sim_plan::settings::{self, Start};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -48,7 +49,7 @@ struct ApiServer(Mutex<Objects>);
 
 impl ApiServer {
     fn objects(&self) -> MutexGuard<'_, Objects> {
-        self.0.lock().expect("lock poisoned")
+        self.0.lock()
     }
 
     /// Responds to a request. The response may be outdated when it arrives.

@@ -1,12 +1,13 @@
 //! Checks that the pods form one cluster with one history, and that none reuses the ID of a member
 //! whose votes and entries were lost.
 
+use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::recorder::{Event, Recorder, RoleName};
 use detcd_server::Handle;
 use sim_check::guarantee::Guarantee;
 use sim_cluster::event_log::SharedEventLog;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 #[derive(Default)]
 struct Reports {
@@ -38,7 +39,7 @@ impl Observer {
     }
 
     fn reports(&self) -> MutexGuard<'_, Reports> {
-        self.reports.lock().expect("lock poisoned")
+        self.reports.lock()
     }
 
     /// The recorder for the processes of one pod.

@@ -2,6 +2,7 @@
 
 use super::kubernetes::PODS_MAX;
 use bytes::Bytes;
+use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::etcdserverpb::{PutRequest, RangeRequest};
 use sim_check::guarantee::Guarantee;
@@ -11,7 +12,7 @@ use sim_machine::random::SimRng;
 use sim_machine::time::{Nanos, SECOND};
 use sim_machine::timer::{sleep, timeout};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a client waits for a response.
@@ -32,7 +33,7 @@ impl Writers {
     }
 
     fn keys(&self) -> MutexGuard<'_, BTreeSet<Bytes>> {
-        self.keys.lock().expect("lock poisoned")
+        self.keys.lock()
     }
 
     /// Puts and reads through random pods, even those that are scaled away. It never completes.

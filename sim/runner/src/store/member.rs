@@ -1,5 +1,6 @@
 //! Starts the store fuzzer's member and records its log in the history.
 
+use detcd_env::locks::Mutex;
 use detcd_env::recorder::{Event, Recorder};
 use detcd_env::{Env, SeededSecrets};
 use detcd_proto::raftpb;
@@ -16,7 +17,7 @@ use sim_machine::disk::SimDisk;
 use sim_machine::timer::timeout;
 use sim_plan::{Plan, settings};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The startup timeout.
@@ -158,7 +159,7 @@ impl HistoryRecorder {
     fn reached(&self, index: u64, state_hash: u64) {
         self.event_log.lock().members[0].applied = index;
 
-        let first = *self.hashes.lock().expect("mutex poisoned").entry(index).or_insert(state_hash);
+        let first = *self.hashes.lock().entry(index).or_insert(state_hash);
         if first != state_hash {
             let text = format!("after a restart, entry {index} leads to another state");
             self.event_log.fail(Guarantee::StateMachineSafety, text);

@@ -7,8 +7,9 @@ use crate::error::Error;
 use crate::name::{BaseName, GenerationId};
 use crate::timestamp::millis;
 use detcd_client::{Client, Config};
+use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::{Clock, Mono};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// An archiver's progress.
@@ -76,7 +77,7 @@ pub(super) struct Context {
 
 impl Context {
     pub(super) fn shared(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().expect("lock should not be poisoned")
+        self.shared.lock()
     }
 
     pub(super) fn status(&self) -> Status {

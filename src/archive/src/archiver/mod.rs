@@ -27,6 +27,7 @@ use crate::cluster;
 use crate::error::{Error, Result};
 use context::{Claim, Context};
 use detcd_client::{Client, Config, Connector};
+use detcd_env::locks::Mutex;
 use detcd_env::{Clock, Mono};
 use detcd_proto::Error as ApiError;
 use detcd_proto::etcdserverpb::AuthRoleListRequest;
@@ -35,7 +36,7 @@ use maintenance::Maintenance;
 use recorder::Recorder;
 use session::Session;
 use std::io::ErrorKind;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tail::Tail;
 
 /// Copies every revision of a cluster into an archive. Clones refer to the same archiver.

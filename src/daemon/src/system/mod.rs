@@ -13,6 +13,7 @@ use crate::{Host, HostError, Logs, Ports, run};
 use detcd_config::auth_token::AuthToken;
 use detcd_config::log::{LogOutput, LogRotation};
 use detcd_config::settings::{Automation, Config};
+use detcd_env::locks::Mutex;
 use detcd_env::log::{FileOutput, Lines, print_last};
 use detcd_env::recorder::NoRecorder;
 use detcd_env::{Clock, Env, ProcessSignals, RealClock, RealDisk, Resolver, SystemSecrets};
@@ -33,7 +34,7 @@ use outputs::FLUSH;
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use memory::Allocator;
@@ -157,12 +158,12 @@ impl Host for System {
     fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, HostError>> {
         Box::pin(async {
             let tls = tls::Ports::open(config, self.clock.clone())?;
-            *self.certificates.lock().expect("lock poisoned") = tls.files;
+            *self.certificates.lock() = tls.files;
 
             // The files were just read, so an error means that one is being replaced. Defer the
             // warning to the next startup.
             let shares_ca = tls::shares_ca(&config.tls, self.clock.wall()).unwrap_or(Some(false));
-            *self.shares_ca.lock().expect("lock poisoned") = shares_ca;
+            *self.shares_ca.lock() = shares_ca;
 
             let client_tls = tls.clients.as_ref();
             let peer_tls = tls.members.as_ref();
@@ -216,7 +217,7 @@ impl Host for System {
         }
 
         watch_directories(server, self.directories.clone());
-        let files = std::mem::take(&mut *self.certificates.lock().expect("lock poisoned"));
+        let files = std::mem::take(&mut *self.certificates.lock());
         watch_certificates(server, files);
         peer_http_service(server.peer_service())
     }
@@ -235,7 +236,7 @@ impl Host for System {
     }
 
     fn shares_ca(&self, _config: &Config) -> Option<bool> {
-        *self.shares_ca.lock().expect("lock poisoned")
+        *self.shares_ca.lock()
     }
 
     fn check_files(&self, server: &Server) -> BoxFuture<'_, ()> {

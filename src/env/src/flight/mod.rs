@@ -21,6 +21,7 @@ pub use reader::FlightReader;
 use crate::clock::{Clock, Mono};
 use crate::disk::Disk;
 use crate::disk_monitor::{DiskMonitor, Unfinished};
+use crate::locks::{Mutex, MutexGuard};
 use crate::recorder::{Event, Recorder};
 use bytes::Bytes;
 use line::{
@@ -31,7 +32,7 @@ use ring::Ring;
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -239,7 +240,7 @@ impl FlightRecorder {
     }
 
     fn state(&self) -> MutexGuard<'_, RecorderState> {
-        self.state.lock().expect("lock poisoned")
+        self.state.lock()
     }
 
     /// Stamps an event with the current time.

@@ -5,6 +5,7 @@ use super::grpc_message::minimally_escaped;
 use super::hpack;
 use super::session::{Session, lock};
 use bytes::Bytes;
+use detcd_env::locks::Mutex;
 use http_body_util::BodyExt;
 use hyper::Response;
 use hyper::body::{Body, Frame};
@@ -12,7 +13,7 @@ use hyper::header::HeaderMap;
 use hyper::http::response::Parts;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tonic::Status;
 

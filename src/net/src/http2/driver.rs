@@ -10,12 +10,13 @@ use super::reader::Reader;
 use super::session::{Session, lock, wait};
 use bytes::{Buf, BytesMut};
 use detcd_env::Threshold;
+use detcd_env::locks::Mutex;
 use detcd_env::yield_now;
 use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 

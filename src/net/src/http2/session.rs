@@ -6,8 +6,8 @@ use super::hpack;
 use super::window::{Estimator, MEASURING_PING, Window};
 use bytes::{Bytes, BytesMut};
 use detcd_env::Threshold;
+use detcd_env::locks::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 /// The default window size, before any SETTINGS or WINDOW_UPDATE frame.
@@ -114,7 +114,7 @@ struct Stream {
 
 /// Locks a session. Panics if an earlier holder panicked.
 pub fn lock(session: &Mutex<Session>) -> MutexGuard<'_, Session> {
-    session.lock().expect("lock poisoned")
+    session.lock()
 }
 
 fn wake(waker: &mut Option<Waker>) {

@@ -8,14 +8,15 @@ use super::head::Head;
 use super::hpack;
 use super::session::{Session, Settings, lock};
 use bytes::{Bytes, BytesMut};
+use detcd_env::locks::Mutex;
 use futures::FutureExt;
 use http_body_util::{BodyExt, Full};
 use hyper::header::HeaderValue;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use proptest::prelude::*;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 

@@ -12,6 +12,7 @@ use crate::tls::sockets::SocketOptions;
 use crate::tls::stream::Stream;
 use detcd_config::url::{Scheme, Url};
 use detcd_config::{PortTls, Tls};
+use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::{Clock, Mono};
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Empty, Limited};
@@ -22,7 +23,7 @@ use hyper_util::rt::TokioIo;
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -140,7 +141,7 @@ impl Connect for MemberDialer {
     }
 
     fn failure(&self, route: &Route) -> Option<String> {
-        let failures = self.failures.lock().expect("lock poisoned");
+        let failures = self.failures.lock();
         let failure = failures.get(route)?;
         if self.clock.now() - failure.retry_at >= FAILURE_AGE_MAX {
             return None;
@@ -282,7 +283,7 @@ impl Connector {
     }
 
     fn failures(&self) -> MutexGuard<'_, BTreeMap<Route, RouteFailure>> {
-        self.failures.lock().expect("lock poisoned")
+        self.failures.lock()
     }
 
     /// Stores why this route failed and when to retry it, and drops outdated failures of all

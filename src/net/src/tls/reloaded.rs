@@ -1,11 +1,12 @@
 //! Values that are loaded from files and reloaded when the files change.
 
 use crate::tls::error::{ContentError, TlsError};
+use detcd_env::locks::{Mutex, MutexGuard};
 use std::fmt;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 /// Parses the value from its files' contents.
 type Make<T> = dyn Fn(&[Vec<u8>]) -> Result<T, ContentError> + Send + Sync;
@@ -85,7 +86,7 @@ impl<T> Reloaded<T> {
     /// Reloads the files if they have changed or could not be read last time. Blocks on disk I/O.
     pub(crate) fn reload(&self) {
         // Serialize reloads, or one with older contents could finish last.
-        let mut seen = self.seen.lock().expect("lock poisoned");
+        let mut seen = self.seen.lock();
         let stamps: Vec<Option<Stamp>> = self.files.iter().map(stamp).collect();
         let has_changed = stamps != *seen;
         *seen = stamps;
@@ -115,7 +116,7 @@ impl<T> Reloaded<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Current<T>> {
-        self.current.lock().expect("lock poisoned")
+        self.current.lock()
     }
 }
 
@@ -153,7 +154,7 @@ mod tests {
         // Simulate a change from 1 to 2 that was detected but could not be read.
         {
             let error = std::io::Error::other("too many open files");
-            let mut current = value.current.lock().expect("not poisoned");
+            let mut current = value.current.lock();
             current.value = Arc::new(1);
             current.error = Some(TlsError::Read { flag: "--number", path: path.clone(), error });
         }

@@ -2,8 +2,9 @@
 
 use crate::tls::checks::Checks;
 use crate::tls::identity::Identity;
+use detcd_env::locks::Mutex;
 use detcd_env::{Clock, Mono, RealClock, Signal, spawn_blocking};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A reload that takes longer than this is considered hung.
@@ -44,7 +45,7 @@ impl Reloader {
     }
 
     fn begin_or_join(&self) -> Arc<Reload> {
-        let mut latest = self.latest.lock().expect("lock poisoned");
+        let mut latest = self.latest.lock();
         if let Some(reload) = &*latest
             && !reload.is_done.get()
         {

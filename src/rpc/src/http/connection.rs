@@ -6,6 +6,7 @@ use crate::http::gateway::{self, paths::behind_prefix};
 use crate::http::listener::{HttpListener, Role, is_grpc};
 use crate::http::settings;
 use crate::http::websocket::{self, Upgrade};
+use detcd_env::locks::Mutex;
 use detcd_env::{Clock, Signal};
 use detcd_net::http2::{Driver, PREFACE, Session, lock};
 use detcd_net::{Accepted, Opened, Socket, SubjectNames};
@@ -26,8 +27,8 @@ use hyper_util::rt::TokioIo;
 use std::future::pending;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
@@ -171,7 +172,7 @@ async fn serve_http1(
                 None
             };
             let (response, accepted) = respond_http1(client, request).await;
-            *upgrade.lock().expect("lock poisoned") = accepted;
+            *upgrade.lock() = accepted;
             page.set(false);
             Ok::<_, &str>(response)
         })
@@ -198,7 +199,7 @@ async fn serve_http1(
 
     // hyper leaves the socket open after a WebSocket handshake. Serve the request in this task, so
     // that evicting the connection also ends the request.
-    let upgrade = upgrade.lock().expect("lock poisoned").take();
+    let upgrade = upgrade.lock().take();
     if let Some(upgrade) = upgrade {
         let parts = serving.into_parts();
         let (reading, writing) = parts.io.into_inner().into_inner();

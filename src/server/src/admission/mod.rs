@@ -163,7 +163,7 @@ impl Admission {
     }
 
     fn with<T>(&self, work: impl FnOnce(&mut AdmissionState) -> T) -> T {
-        let mut state = self.state.lock().expect("lock poisoned");
+        let mut state = self.state.lock();
         work(&mut state)
     }
 

@@ -38,7 +38,7 @@ impl Tokens {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Token>> {
-        self.held.lock().expect("lock poisoned")
+        self.held.lock()
     }
 
     /// Adds a token that was issued `age` ago, for the rest of its TTL. The log entry of a login

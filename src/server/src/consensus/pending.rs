@@ -38,7 +38,7 @@ impl PendingTable {
     }
 
     pub fn lock(&self) -> Ordered<MutexGuard<'_, Pending>> {
-        Ordered::take(Lock::Pending, || self.0.lock().expect("lock poisoned"))
+        Ordered::take(Lock::Pending, || self.0.lock())
     }
 }
 

@@ -35,6 +35,6 @@ impl PendingRevocations {
     }
 
     fn lock(&self) -> impl DerefMut<Target = BTreeMap<i64, Index>> {
-        self.0.lock().expect("lock poisoned")
+        self.0.lock()
     }
 }

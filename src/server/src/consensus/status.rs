@@ -65,11 +65,11 @@ impl RaftStatus {
     /// A copy of the latest view.
     #[inline]
     pub fn view(&self) -> View {
-        *self.view.lock().expect("lock poisoned")
+        *self.view.lock()
     }
 
     pub(crate) fn update(&self, update: impl FnOnce(&mut View)) {
-        update(&mut self.view.lock().expect("lock poisoned"));
+        update(&mut self.view.lock());
     }
 
     /// Whether a leader is known.

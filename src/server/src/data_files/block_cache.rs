@@ -36,7 +36,7 @@ impl Default for BlockCache {
 
 impl BlockCache {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().expect("lock poisoned")
+        self.0.lock()
     }
 
     /// Makes the cache smaller, for a member with little memory.

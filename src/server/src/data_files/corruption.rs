@@ -37,7 +37,7 @@ struct Inner {
 
 impl Corruption {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("lock poisoned")
+        self.inner.lock()
     }
 
     /// Marks a data file as corrupt.

@@ -66,7 +66,7 @@ impl DataFileTable {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("lock poisoned")
+        self.inner.lock()
     }
 
     /// Limits the block cache to `bytes`.

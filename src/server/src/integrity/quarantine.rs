@@ -45,7 +45,7 @@ impl Quarantine {
     }
 
     fn policy(&self) -> MutexGuard<'_, Policy> {
-        self.policy.lock().expect("lock poisoned")
+        self.policy.lock()
     }
 
     /// Tells the other tasks and the operator whether the data is trusted. Entering quarantine

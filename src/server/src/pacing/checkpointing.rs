@@ -158,7 +158,7 @@ impl Checkpointing {
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().expect("lock poisoned")
+        self.progress.lock()
     }
 
     /// Wakes the task that takes checkpoints.

@@ -37,7 +37,7 @@ impl Default for KeepAlives {
 
 impl KeepAlives {
     fn waiting(&self) -> MutexGuard<'_, Option<Vec<(KeepAlive, Turn)>>> {
-        self.waiting.lock().expect("lock poisoned")
+        self.waiting.lock()
     }
 
     /// Queues a keep-alive for lease `id`, once its place in the fair queue (`turn`) is reached.

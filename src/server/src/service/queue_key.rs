@@ -33,7 +33,7 @@ pub struct Abandoned {
 
 impl Abandoned {
     fn lock(&self) -> MutexGuard<'_, Vec<Claim>> {
-        self.claims.lock().expect("lock poisoned")
+        self.claims.lock()
     }
 
     /// Queues a claim, and wakes the task that deletes its key.

@@ -318,7 +318,7 @@ impl Space {
     }
 
     fn lock(&self) -> MutexGuard<'_, Usage> {
-        self.usage.lock().expect("lock poisoned")
+        self.usage.lock()
     }
 }
 

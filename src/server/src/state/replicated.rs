@@ -36,7 +36,7 @@ impl State {
     #[inline]
     pub fn read(&self) -> ReadGuard<'_> {
         Guard {
-            machine: Ordered::take(Lock::State, || self.machine.read().expect("lock poisoned")),
+            machine: Ordered::take(Lock::State, || self.machine.read()),
             state: self,
             part: PhantomData,
         }
@@ -44,7 +44,7 @@ impl State {
 
     fn write<P>(&self) -> WriteGuard<'_, P> {
         Guard {
-            machine: Ordered::take(Lock::State, || self.machine.write().expect("lock poisoned")),
+            machine: Ordered::take(Lock::State, || self.machine.write()),
             state: self,
             part: PhantomData,
         }
@@ -92,7 +92,7 @@ impl State {
 
     /// The state hashes after the latest entries.
     pub fn hashes(&self) -> Ordered<MutexGuard<'_, HashHistory>> {
-        Ordered::take(Lock::Hashes, || self.hashes.lock().expect("lock poisoned"))
+        Ordered::take(Lock::Hashes, || self.hashes.lock())
     }
 
     /// The number of times a snapshot has replaced the state.

@@ -17,7 +17,7 @@ impl Watchers {
     }
 
     pub fn hub(&self) -> Ordered<MutexGuard<'_, Hub>> {
-        Ordered::take(Lock::Hub, || self.hub.lock().expect("lock poisoned"))
+        Ordered::take(Lock::Hub, || self.hub.lock())
     }
 
     /// Wakes the task that sends events from history to watchers that lag behind

@@ -153,7 +153,7 @@ impl Outbox {
 
 impl SharedQueue {
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.0.lock().expect("lock poisoned")
+        self.0.lock()
     }
 }
 

@@ -478,18 +478,18 @@ impl Peer {
     }
 
     fn lock_activity(&self) -> MutexGuard<'_, Activity> {
-        self.activity.lock().expect("lock poisoned")
+        self.activity.lock()
     }
 
     fn lock_health(&self) -> MutexGuard<'_, Option<(HealthReport, Mono)>> {
-        self.health.lock().expect("lock poisoned")
+        self.health.lock()
     }
 
     fn lock_offered_bulk(&self) -> MutexGuard<'_, Option<Batches>> {
-        self.offered_bulk.lock().expect("lock poisoned")
+        self.offered_bulk.lock()
     }
 
     fn lock_pull(&self) -> MutexGuard<'_, Option<Pull>> {
-        self.pull.lock().expect("lock poisoned")
+        self.pull.lock()
     }
 }

@@ -153,7 +153,7 @@ impl PeerLog {
 
     /// Records the result of a connection attempt, and returns when the current streak began.
     fn record_search(&self, is_found: bool) -> Mono {
-        let mut streak = self.searches.lock().expect("lock poisoned");
+        let mut streak = self.searches.lock();
         let now = self.clock.now();
         match *streak {
             Some(streak) if streak.is_found == is_found => streak.since,

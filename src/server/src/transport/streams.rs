@@ -222,7 +222,7 @@ impl Peers {
 
     /// Of the peers' last responses to the `prober`, the one with the highest applied index.
     pub(super) fn newest_info(&self) -> Option<InfoResponse> {
-        let probed = self.probed.lock().expect("lock poisoned");
+        let probed = self.probed.lock();
         probed.values().max_by_key(|info| info.applied).cloned()
     }
 
@@ -262,11 +262,11 @@ impl Peers {
 
     /// A peer's last response to the `prober`, which includes its version.
     pub(crate) fn last_info(&self, id: NodeId) -> Option<InfoResponse> {
-        self.probed.lock().expect("lock poisoned").get(&id).cloned()
+        self.probed.lock().get(&id).cloned()
     }
 
     pub(super) fn record_info(&self, info: InfoResponse) {
-        self.probed.lock().expect("lock poisoned").insert(info.member_id, info);
+        self.probed.lock().insert(info.member_id, info);
     }
 
     /// The dialer for peer connections.
@@ -275,6 +275,6 @@ impl Peers {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, LinkedPeer>> {
-        self.peers.lock().expect("lock poisoned")
+        self.peers.lock()
     }
 }

@@ -111,11 +111,11 @@ pub(crate) struct ReviewInput {
 
 impl Transfers {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Transfer>> {
-        self.inner.lock().expect("lock poisoned")
+        self.inner.lock()
     }
 
     fn holds(&self) -> MutexGuard<'_, Vec<Index>> {
-        self.holds.lock().expect("lock poisoned")
+        self.holds.lock()
     }
 
     /// Keeps the log after `index` while the sender opens a checkpoint.

@@ -55,7 +55,7 @@ impl Cluster {
 
     /// Cuts links. A link stays cut until each `cut` of it is matched by a `join`.
     pub fn cut(&self, links: &[Link]) {
-        let mut cuts = self.inner.cuts.lock().expect("not poisoned");
+        let mut cuts = self.inner.cuts.lock();
         for &(from, to) in links {
             let cut = cut_of(&mut cuts, from, to);
             cut.faults += 1;
@@ -67,7 +67,7 @@ impl Cluster {
 
     /// Undoes one `cut` of each link.
     pub fn join(&self, links: &[Link]) {
-        let mut cuts = self.inner.cuts.lock().expect("not poisoned");
+        let mut cuts = self.inner.cuts.lock();
         for &(from, to) in links {
             let cut = cut_of(&mut cuts, from, to);
             cut.faults = cut.faults.saturating_sub(1);
@@ -82,7 +82,7 @@ impl Cluster {
         let mut healed = self.client_nodes();
         healed.extend(members.iter().map(|member| self.inner.members[*member].node));
 
-        let mut cuts = self.inner.cuts.lock().expect("not poisoned");
+        let mut cuts = self.inner.cuts.lock();
         for cut in cuts.values_mut() {
             if healed.contains(&cut.from) && healed.contains(&cut.to) {
                 cut.faults = 0;

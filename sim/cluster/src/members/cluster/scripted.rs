@@ -1,9 +1,10 @@
 //! Run-time changes made by a scenario script, which the plan does not list.
 
 use super::Cluster;
+use detcd_env::locks::MutexGuard;
 use sim_plan::fault::Fault;
 use sim_plan::options::Options;
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 
 impl Cluster {
     /// Records a fault that a script injects, and returns its number in the timeline.
@@ -15,7 +16,7 @@ impl Cluster {
 
     /// The faults that a script has injected so far.
     pub(crate) fn scripted_faults(&self) -> MutexGuard<'_, Vec<Fault>> {
-        self.inner.scripted_faults.lock().expect("not poisoned")
+        self.inner.scripted_faults.lock()
     }
 
     /// Whether `predicate` holds for a fault in the plan, or one that a script has injected.

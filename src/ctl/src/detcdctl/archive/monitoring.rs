@@ -3,6 +3,7 @@
 use super::verify::Report;
 use bytes::Bytes;
 use detcd_archive::{Archiver, Status};
+use detcd_env::locks::Mutex;
 use detcd_env::{Clock, Mono};
 use futures::{StreamExt, stream};
 use http_body_util::Full;
@@ -11,7 +12,7 @@ use hyper::service::service_fn;
 use hyper::{Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
@@ -50,7 +51,7 @@ impl Monitoring {
 
     /// Records a verification result, where `None` means failure.
     pub(super) fn record_verification(&self, report: Option<&Report>) {
-        let mut verification = self.verification.lock().expect("lock should not be poisoned");
+        let mut verification = self.verification.lock();
         verification.has_failed = report.is_none();
 
         if let Some(report) = report {
@@ -83,7 +84,7 @@ impl Monitoring {
             age: self.clock.now() - status.complete_at.unwrap_or(Mono::ZERO),
             flush_interval: self.flush_interval,
             status,
-            verification: *self.verification.lock().expect("lock should not be poisoned"),
+            verification: *self.verification.lock(),
         };
 
         let (code, body) = match (path, page.problem()) {

@@ -3,10 +3,11 @@
 use crate::backups::table::size;
 use crate::detcdctl::output::progress_bar;
 use detcd_archive::Event;
+use detcd_env::locks::Mutex;
 use detcd_env::log::{Lines, StreamOutput};
 use indicatif::ProgressBar;
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Without a terminal, a step prints its progress at this interval.
@@ -84,7 +85,7 @@ impl Reporter {
     }
 
     pub(super) fn progress(&self, unit: &'static str, done: i64, total: i64) {
-        let mut slot = self.step.lock().expect("lock should not be poisoned");
+        let mut slot = self.step.lock();
         slot.take_if(|step| step.unit != unit || done >= total);
         if done >= total {
             return;
@@ -104,7 +105,7 @@ impl Reporter {
     }
 
     fn failure(&self, text: String) {
-        let mut recent = self.recent_failures.lock().expect("lock should not be poisoned");
+        let mut recent = self.recent_failures.lock();
         recent.retain(|(_, printed_at)| printed_at.elapsed() < REPEAT_INTERVAL);
         if recent.iter().all(|(printed, _)| *printed != text) {
             self.log(&format!("Warning: {text}; retrying"));

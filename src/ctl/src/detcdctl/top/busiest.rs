@@ -7,10 +7,11 @@ use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
 use bytes::Bytes;
 use detcd_client::WireError;
+use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_proto::Error::PermissionDenied;
 use detcd_proto::etcdserverpb::WatchCreateRequest;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
@@ -112,7 +113,7 @@ impl Counts {
 }
 
 fn lock(counts: &Mutex<Counts>) -> MutexGuard<'_, Counts> {
-    counts.lock().expect("lock should not be poisoned")
+    counts.lock()
 }
 
 /// Watches one of the serving members, failing over to the next on an error.
