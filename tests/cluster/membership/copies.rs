@@ -7,6 +7,7 @@ use crate::support::timeouts::LONG_TIMEOUT;
 use crate::support::tools::ctl;
 use harness::{Cluster, Run};
 use std::process::Command;
+use std::time::Duration;
 
 fn assert_exits(copies: &mut Cluster, flags: &[&str], words: &str) {
     copies.spawn_with(2, flags).unwrap();
@@ -51,4 +52,25 @@ async fn copy_exits_unless_the_member_is_moved_to_it() {
     // The old directory is now the copy, although its own member list still has the old URL.
     assert_exits(&mut cluster, &[], "is already running at");
     put(&copies.members[2].client_url, "key", "moved").await.unwrap();
+}
+
+#[tokio::test]
+async fn moved_member_keeps_running_when_its_old_directory_restarts() {
+    let (mut cluster, urls) = start_three(&["--election-timeout=3000"]).await;
+    move_leader(&urls, 0).await;
+
+    let mut moved = Cluster::prepare(&binary(), 3, &[]).unwrap();
+    cluster.kill(2).unwrap();
+    Command::new("cp").arg("-r").args([&cluster.members[2].dir, &moved.members[2].dir]).run_ok();
+    moved.spawn(2).unwrap();
+    moved.wait_ready(2, LONG_TIMEOUT).unwrap();
+    put(&moved.members[2].client_url, "key", "after the move").await.unwrap();
+
+    // Without peers, the old directory cannot catch up.
+    cluster.kill(0).unwrap();
+    cluster.kill(1).unwrap();
+    cluster.spawn(2).unwrap();
+
+    let ended = moved.wait_exit(2, Duration::from_secs(4)).unwrap();
+    assert!(ended.is_none(), "{}", moved.log(2).unwrap());
 }

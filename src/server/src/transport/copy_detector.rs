@@ -5,6 +5,7 @@
 //! copy, so being unreachable is never enough. A process stops only in these cases:
 //!
 //! - The member's listed peer URLs lead to another process with the same IDs, and not to this one.
+//!   That process must not be behind this one, or it could be a moved member's old directory.
 //! - The process has lost log entries, and advertises only URLs that are unknown to a working
 //!   cluster. A member that was stopped and then moved still has all its entries.
 //!
@@ -61,7 +62,7 @@ impl CopyDetector {
     /// copy. Recovering the entries would let it take the original's place.
     pub(crate) fn blocks_recovery(&self) -> bool {
         let listed = self.listed_urls();
-        self.compare_advertised_urls(&listed);
+        self.record_known_address(&listed);
 
         let is_blocking = !listed.is_empty() && !self.has_known_address.get();
         self.is_blocking.set(is_blocking);
@@ -93,7 +94,7 @@ impl CopyDetector {
         let mut had_time_to_connect = false;
         loop {
             let listed = self.listed_urls();
-            self.compare_advertised_urls(&listed);
+            self.record_known_address(&listed);
 
             // A copy of a cluster's only member has no peers to interfere with.
             let is_alone = self.state.read().members.len() <= 1;
@@ -153,7 +154,7 @@ impl CopyDetector {
 
     /// Records whether this process advertises a listed URL, or the URLs from which its member ID
     /// was derived. Operators often leave the `--initial-*` flags unchanged after a move.
-    fn compare_advertised_urls(&self, listed: &[String]) {
+    fn record_known_address(&self, listed: &[String]) {
         let settings = &self.context.settings;
         let token = &settings.flags.initial_cluster_token;
         if settings.peer_urls.iter().any(|url| listed.contains(url))
@@ -179,24 +180,25 @@ impl CopyDetector {
         }
     }
 
-    /// The ID of the process on this route, if it responds with this member's IDs.
+    /// The ID of the process on this route, if it has this member's IDs and is not behind.
     async fn process_id_at(&self, route: &Route) -> Option<u64> {
         let Context { clock, settings, .. } = &*self.context;
         let timeout = 2 * settings.election_timeout;
+        let applied = self.status.view().applied;
         let mut client = self.peers.dialer().dial(route, timeout)?;
         let response = clock.within(timeout, client.info(InfoRequest { header: None })).await?;
         let info = response.ok()?.into_inner();
 
         let is_this_member =
             info.cluster_id == settings.cluster_id && info.member_id == settings.member_id;
-        is_this_member.then_some(info.process_id)
+        if is_this_member && info.applied >= applied { Some(info.process_id) } else { None }
     }
 
     fn explain_duplicate(&self, route: &Route) -> String {
         format!(
-            "member {} is already running at {route}, so this data directory is a copy. To move \
-             the member, stop it before copying its data. To test with its data, restore a backup \
-             as a new cluster ({GUIDE})",
+            "member {} is already running at {route}, so one of the two data directories is a \
+             copy. Keep both until the cluster is healthy. To move the member, stop it before \
+             copying its data. To test with its data, restore a backup as a new cluster ({GUIDE})",
             self.state.named(self.context.settings.member_id),
         )
     }
