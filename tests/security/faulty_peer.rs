@@ -70,7 +70,9 @@ impl Requests {
             Kind::String => Field::String(texts.choose(rng).unwrap().to_string()),
             Kind::Bytes => Field::Bytes(texts.choose(rng).unwrap().to_string().into()),
             Kind::Int64 => Field::I64(*[i64::MIN, -1, 1, 2, 3, i64::MAX].choose(rng).unwrap()),
-            Kind::Uint64 => Field::U64(*[1, 2, self.member, u64::MAX].choose(rng).unwrap()),
+            Kind::Uint64 | Kind::Fixed64 => {
+                Field::U64(*[1, 2, self.member, u64::MAX].choose(rng).unwrap())
+            }
             Kind::Uint32 => Field::U32(*[1, 6, u32::MAX].choose(rng).unwrap()),
             Kind::Bool => Field::Bool(rng.random()),
             Kind::Enum(_) => Field::EnumNumber(rng.random_range(-1..6)),

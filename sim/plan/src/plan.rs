@@ -684,7 +684,7 @@ mod tests {
 
         assert!(!is_refused(|_| {}));
         assert!(is_refused(|plan| plan.duration_ms -= 1));
-        assert!(is_refused(|plan| plan.options.members = 1));
+        assert!(is_refused(|plan| plan.options.members += 1));
         assert!(is_refused(|plan| plan.options.wire = None));
         assert!(is_refused(|plan| plan.actions = plan.first_actions()));
     }
@@ -723,7 +723,8 @@ mod tests {
                 }
             }
             let plan = Plan::draw(seed, None);
-            assert!([1, 3, 5].contains(&plan.options.members));
+            let sizes: &[usize] = if plan.condition.is_some() { &[2, 3, 4, 5] } else { &[1, 3, 5] };
+            assert!(sizes.contains(&plan.options.members));
             assert!(plan.actions.windows(2).all(|w| w[0].at_ms <= w[1].at_ms));
             assert!(plan.actions.iter().all(|a| a.at_ms < plan.duration_ms), "{plan:?}");
             for action in plan.actions.iter().chain(&lite.actions) {

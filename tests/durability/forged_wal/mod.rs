@@ -40,7 +40,12 @@ fn check(segment: &[u8], has_checkpoint: bool) -> Outcome {
 }
 
 fn change(kind: ConfChangeKind, id: u64) -> ConfChange {
-    ConfChange { id: 0, kind: kind.into(), member: Some(Member { id, ..Member::default() }) }
+    ConfChange {
+        id: 0,
+        nonce: 0,
+        kind: kind.into(),
+        member: Some(Member { id, ..Member::default() }),
+    }
 }
 
 fn encode(op: Op) -> Bytes {

@@ -228,14 +228,14 @@ mod tests {
     fn realistic_outages_are_generated_often() {
         type Situation = fn(&LastingCondition) -> bool;
         let situations: [(&str, Situation); 15] = [
-            ("all slow", |it| count_slow(it) == 3 && it.kill_ms.is_none()),
+            ("all slow", |it| count_slow(it) == it.disks.len() && it.kill_ms.is_none()),
             ("leader and follower slow", |it| count_slow(it) == 2 && !is_leader_healthy(it)),
-            ("slow and killed", |it| count_slow(it) == 3 && it.kill_ms.is_some()),
+            ("slow and killed", |it| count_slow(it) == it.disks.len() && it.kill_ms.is_some()),
             ("shared stalls", |it| it.stalls.is_some()),
             ("leader slow", |it| count_slow(it) == 1 && !is_leader_healthy(it)),
             ("leader hangs", |it| count_hanging(it) == 1 && !is_leader_healthy(it)),
             ("follower hangs", |it| count_hanging(it) == 1 && is_leader_healthy(it)),
-            ("all hang", |it| count_hanging(it) == 3),
+            ("all hang", |it| count_hanging(it) == it.disks.len()),
             ("data disk stalls", |it| it.disks.contains(&Disk::DataStalled)),
             ("one cut", |it| it.cuts.len() == 2 && it.cuts[0].0 == it.leader),
             ("each leader stalls", |it| it.leader_stalls.is_some()),
@@ -245,10 +245,10 @@ mod tests {
             ("flapping", |it| it.flap.is_some()),
         ];
         let drawn = (0..1_000).filter_map(|seed| Plan::availability(seed).condition);
-        let of_three: Vec<_> = drawn.filter(|condition| condition.disks.len() == 3).collect();
+        let conditions = Vec::from_iter(drawn.filter(|condition| condition.disks.len() >= 3));
 
         for (name, holds) in situations {
-            let count = of_three.iter().filter(|condition| holds(condition)).count();
+            let count = conditions.iter().filter(|condition| holds(condition)).count();
             assert!(count >= 10, "{name}: only {count} of 1,000 seeds");
         }
     }
