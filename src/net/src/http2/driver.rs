@@ -22,6 +22,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The maximum number of bytes that a connection reads before it yields to other tasks.
 const TURN_BYTES: Threshold = Threshold::new("driver/turn-bytes", 32 << 10, 256);
+/// The approximate number of requests that a busy connection starts per turn. `TURN_BYTES` can hold
+/// over a thousand tiny requests, and each step of a heartbeat would wait behind their tasks.
+const TURN_CALLS: usize = 128;
 
 /// A connection is busy if one round of I/O reads this many bytes or starts `BUSY_CALLS` requests.
 /// The server may then delay its next read.
@@ -57,6 +60,8 @@ pub struct Driver<S, C> {
     /// The bytes of an incomplete frame. An idle connection has no other buffer.
     partial: Vec<u8>,
     is_busy: bool,
+    /// The read limit while the connection is busy, based on the size of its last requests.
+    turn_bytes: usize,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
@@ -69,6 +74,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
             reader: Reader::default(),
             partial: Vec::new(),
             is_busy: false,
+            turn_bytes: TURN_BYTES.get(),
         }
     }
 
@@ -96,7 +102,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
 
         // Read, unless too much output is waiting or the server throttles this connection.
         let may_read = self.calls.poll_turn(self.is_busy, cx).is_ready();
-        let limit = if self.is_busy { TURN_BYTES.get() } else { BUSY_BYTES.get() };
+        let limit = if self.is_busy { self.turn_bytes } else { BUSY_BYTES.get() };
         if may_read {
             self.is_busy = false;
         }
@@ -162,6 +168,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
 
         let call_count = self.take_frames(&mut rest);
         self.is_busy = call_count >= BUSY_CALLS.get() || buffer.filled().len() >= BUSY_BYTES.get();
+        self.turn_bytes = TURN_BYTES.get();
+        if call_count >= TURN_CALLS / 2 {
+            self.turn_bytes = self.turn_bytes.min(TURN_CALLS * buffer.filled().len() / call_count);
+        }
         self.partial = rest.to_vec();
         ended
     }
