@@ -44,7 +44,7 @@ impl Publisher {
     async fn publish_until_applied(&self) {
         // The other members accept nothing from a removed member.
         while !self.is_published() && !self.state.is_removed() {
-            if self.status.has_leader() {
+            if self.status.has_leader() && self.may_publish().await {
                 // A proposal lost with its leader would delay clients for a whole request timeout.
                 // Publishing is idempotent, so retry without waiting that long.
                 tokio::select! {
@@ -55,6 +55,16 @@ impl Publisher {
             }
             self.context.clock.sleep(POLL).await;
         }
+    }
+
+    /// Catches up before replacing published client URLs. An outdated copy of the member cannot
+    /// catch up, and must not direct clients to itself before it is detected.
+    async fn may_publish(&self) -> bool {
+        let me = self.context.settings.member_id;
+        let replaces_urls = self.state.read().members.get(me).is_some_and(|member| {
+            !member.client_urls.is_empty() && member.client_urls != self.client_urls
+        });
+        !replaces_urls || self.consensus.linearizable_barrier().await.is_ok()
     }
 
     /// Returns when the term changes, or after two election timeouts.
