@@ -112,6 +112,8 @@ fn other_checks(totals: &Totals, coverage: &Coverage) -> Vec<String> {
     let mut rows = vec![
         row(totals.truncated_logs, "logs truncated by a new leader"),
         row(totals.installed_snapshots, "snapshots installed"),
+        row(totals.silent_runs, "seeds with no successful request after a fault"),
+        row(totals.full_runs, "seeds with 3 members, 3 faults and 50 responses"),
     ];
     for guarantee in coverage::JUDGED {
         let seeds = coverage.judged(*guarantee);
