@@ -284,7 +284,7 @@ impl Cluster<'_> {
 
     /// Whether an optional transfer may have preceded this member's leadership, which rules out
     /// another. A transfer for a failed link does not matter here, because its target has no reason
-    /// to step aside.
+    /// to step down.
     fn may_be_cooling_down(&self, leader: usize) -> bool {
         let mut predecessors = self.running.clone();
         if !self.is_leader_lost() {
