@@ -1,4 +1,4 @@
-# Pushing a tag such as v0.6.0 publishes the images and creates a draft release with all artifacts.
+# Pushing a tag such as v0.7.0 publishes the images and creates a draft release with all artifacts.
 name: release
 on:
   push:

@@ -14,7 +14,7 @@ metadata:
 spec:
   containers:
     - name: etcd
-      image: REGISTRY/detcd:0.6.0
+      image: REGISTRY/detcd:0.7.0
       command:
         - etcd
         - --advertise-client-urls=https://IP:2379

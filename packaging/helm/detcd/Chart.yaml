@@ -3,6 +3,6 @@ name: detcd
 description: A distributed key-value store with the etcd v3 API
 type: application
 # Both must match the version in Cargo.toml.
-version: 0.6.0
-appVersion: 0.6.0
+version: 0.7.0
+appVersion: 0.7.0
 kubeVersion: ">=1.27.0-0"

@@ -5,8 +5,8 @@ use crate::tools::{cargo_deb, require, work};
 use std::path::PathBuf;
 use xshell::{Shell, cmd};
 
-/// 0.5.0.
-const COMMIT: &str = "d8684efaf5c5d68ffdb3e1c4f4bb603fd748d7e9";
+/// 0.6.0.
+const COMMIT: &str = "53072cb5cbeb0cb68f3130f829061d78cedd33c6";
 
 /// Builds the previous release's binaries without optimization and returns their directory.
 pub(crate) fn build(sh: &Shell) -> Result<PathBuf> {
