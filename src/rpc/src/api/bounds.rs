@@ -119,5 +119,34 @@ fn field_limit(elements: usize) -> FieldCount {
 
 /// Whether `json` may have more than `limit` values. Each follows a comma or an opening bracket.
 fn has_more_values(json: &[u8], limit: usize) -> bool {
-    json.iter().filter(|byte| matches!(byte, b',' | b'{' | b'[')).nth(limit).is_some()
+    let mut values = 0;
+    let mut is_in_string = false;
+    let mut bytes = json.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' if is_in_string => {
+                let _escaped = bytes.next();
+            }
+            b',' | b'{' | b'[' if !is_in_string => values += 1,
+            _ => {}
+        }
+
+        if values > limit {
+            return true;
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::has_more_values;
+
+    #[test]
+    fn punctuation_in_json_strings_is_not_counted() {
+        let three_values = br#"{"a":",[{\",,","b":"\\","c":0}"#;
+        assert!(!has_more_values(three_values, 3));
+        assert!(has_more_values(three_values, 2));
+    }
 }
