@@ -22,7 +22,7 @@ const TOO_LARGE: &str = "etcdserver: request is too large";
 /// Sends a gRPC request body verbatim, and returns the final status.
 async fn call(channel: &Channel, path: &str, body: &[u8]) -> Status {
     let mut request = hyper::Request::post(path).header("content-type", "application/grpc");
-    if body[0] == 1 {
+    if body.first() == Some(&1) {
         request = request.header("grpc-encoding", "gzip");
     }
     let request = request.body(Body::new(Full::new(Bytes::copy_from_slice(body)))).unwrap();
@@ -105,4 +105,17 @@ async fn every_rpc_on_every_port_rejects_too_many_fields() {
         let then_malformed = [message(false, b""), message(false, b"\xff")].concat();
         assert_ne!(call(&channel, &path, &then_malformed).await.code(), Code::Internal, "{path}");
     }
+}
+
+#[tokio::test]
+async fn empty_body_gets_the_same_error_as_in_etcd() {
+    let target = Target::start_without_memory_limit(&[]).await;
+    let channel = greedy::channel(&target.url);
+
+    let unary = call(&channel, "/etcdserverpb.KV/Put", b"").await;
+    assert_eq!((unary.code(), unary.message()), (Code::Unknown, "EOF"));
+
+    let streaming = call(&channel, "/etcdserverpb.Maintenance/Snapshot", b"").await;
+    assert_eq!(streaming.code(), Code::Internal);
+    assert!(streaming.message().contains("received no request message"), "{streaming:?}");
 }

@@ -43,12 +43,16 @@ impl Messages {
     }
 }
 
-/// Reads a body that holds a single request, and returns the encoded message.
+/// Reads the request of a unary RPC, and returns the encoded message.
 pub(crate) async fn single(request: Request<Messages>) -> Result<Request<Bytes>, Status> {
+    at_most_one(request).await?.ok_or_else(|| Status::unknown("EOF"))
+}
+
+/// Returns the only message in a body, or `None` if it is empty. For an empty body, grpc-go's error
+/// depends on the kind of RPC.
+async fn at_most_one(request: Request<Messages>) -> Result<Option<Request<Bytes>>, Status> {
     let (metadata, extensions, Messages { mut encoded, bounds, permit }) = request.into_parts();
-    let Some(message) = encoded.message().await? else {
-        return Err(Status::internal("Missing request message."));
-    };
+    let Some(message) = encoded.message().await? else { return Ok(None) };
 
     // A unary body has already been truncated after its first message. The error matches grpc-go.
     if encoded.message().await?.is_some() {
@@ -59,14 +63,20 @@ pub(crate) async fn single(request: Request<Messages>) -> Result<Request<Bytes>,
     }
 
     bounds.admit(&message, &permit).await?;
-    Ok(Request::from_parts(metadata, extensions, message))
+    Ok(Some(Request::from_parts(metadata, extensions, message)))
 }
 
-/// Like [`single`], but also decodes the message.
+/// Reads and decodes the request of a server-streaming RPC.
 pub(super) async fn decoded<M: Message + Default>(
     request: Request<Messages>,
 ) -> Result<Request<M>, Status> {
-    let (metadata, extensions, message) = single(request).await?.into_parts();
+    let Some(request) = at_most_one(request).await? else {
+        return Err(Status::internal(
+            "cardinality violation: received no request message from non-client-streaming RPC",
+        ));
+    };
+
+    let (metadata, extensions, message) = request.into_parts();
     Ok(Request::from_parts(metadata, extensions, detcd_proto::decode(message)?))
 }
 
