@@ -11,7 +11,7 @@ use detcd_state::apply::recorded_members;
 use detcd_state::apply::request::{self, Op};
 use detcd_state::auth::Identity;
 use detcd_storage::manifest::Manifest;
-use detcd_storage::{Wal, WalBatch, WalOptions};
+use detcd_storage::{Wal, WalBatch, WalOptions, restore_marker_path};
 use futures::executor::block_on;
 use harness::{Cluster, Output, Run, detcdutl};
 use std::collections::BTreeMap;
@@ -31,9 +31,13 @@ struct Member {
 
 impl Member {
     fn new() -> Member {
+        Member::from_fixture("0.6.0/killed.tar.gz")
+    }
+
+    fn from_fixture(name: &str) -> Member {
         let cluster = Cluster::prepare(Path::new(env!("CARGO_BIN_EXE_detcd")), 1, &[]).unwrap();
         let dir = cluster.members[0].dir.clone();
-        unpack(&fixtures().join("0.6.0/killed.tar.gz"), &dir);
+        unpack(&fixtures().join(name), &dir);
         Member { cluster, dir }
     }
 
@@ -49,6 +53,42 @@ impl Member {
         manifest.sections.push((name.to_string(), contents));
         manifest.sequence += 1;
         block_on(manifest.store(&disk, &dir)).unwrap();
+    }
+
+    /// Appends an entry to the WAL, and returns the offset of its batch in the last segment.
+    fn append(&self, data: Bytes) -> u64 {
+        let disk = Arc::new(RealDisk::blocking());
+        let dir = self.dir.join("member/wal");
+        let (mut wal, log) = block_on(Wal::open(disk, &dir, 0, WalOptions::default())).unwrap();
+        let (_, offset) = wal.end();
+
+        let index = wal.last_index() + 1;
+        let entry = Entry { term: log.hard_state.term, index, kind: EntryKind::Normal, data };
+        block_on(wal.append(&[WalBatch { entries: vec![entry], ..WalBatch::default() }])).unwrap();
+        offset
+    }
+
+    /// Sets the format version of the last file with this extension to 99.
+    fn raise_format_version(&self, extension: &str) {
+        let path = self.paths(extension).pop().unwrap();
+        let mut bytes = fs::read(&path).unwrap();
+        bytes[8] = 99;
+
+        // The offset of the checksum, and the bytes after it that it also covers.
+        let (crc_at, rest) = match extension {
+            "manifest" => (bytes.len() - 4, 0..0),
+            "run" => (12, 16..64),
+            "wal" => (508, 0..0),
+            _vote_file => (104, 0..0),
+        };
+        let crc = crc32c::crc32c(&[&bytes[..crc_at], &bytes[rest]].concat());
+        bytes[crc_at..][..4].copy_from_slice(&crc.to_le_bytes());
+        fs::write(path, bytes).unwrap();
+    }
+
+    fn paths(&self, extension: &str) -> Vec<PathBuf> {
+        let paths = self.files().into_keys();
+        paths.filter(|path| path.extension() == Some(extension.as_ref())).collect()
     }
 
     /// The contents of the vote files, WAL segments, manifests and data files.
@@ -88,6 +128,17 @@ impl Member {
     }
 }
 
+fn raise_feature_version() -> Bytes {
+    let raise = ClusterVersion { feature_version: NEWER, ..ClusterVersion::default() };
+    request::encode(1, &Identity::Server, Op::ClusterVersion(raise))
+}
+
+fn flip_bit(path: &Path, offset: u64) {
+    let mut bytes = fs::read(path).unwrap();
+    bytes[offset as usize] ^= 1;
+    fs::write(path, bytes).unwrap();
+}
+
 #[test]
 fn newer_feature_version_in_a_checkpoint_is_rejected() {
     let member = Member::new();
@@ -103,19 +154,17 @@ fn newer_feature_version_in_a_checkpoint_is_rejected() {
 #[test]
 fn newer_feature_version_in_the_wal_is_rejected() {
     let member = Member::new();
-    let disk = Arc::new(RealDisk::blocking());
-    let dir = member.dir.join("member/wal");
-    let (mut wal, log) = block_on(Wal::open(disk, &dir, 0, WalOptions::default())).unwrap();
+    member.append(raise_feature_version());
 
-    let raise = ClusterVersion { feature_version: NEWER, ..ClusterVersion::default() };
-    let entry = Entry {
-        term: log.hard_state.term,
-        index: wal.last_index() + 1,
-        kind: EntryKind::Normal,
-        data: request::encode(1, &Identity::Server, Op::ClusterVersion(raise)),
-    };
-    block_on(wal.append(&[WalBatch { entries: vec![entry], ..WalBatch::default() }])).unwrap();
-    drop(wal);
+    member.assert_rejected(&format!("feature version {NEWER}"));
+}
+
+#[test]
+fn newer_feature_version_after_wal_corruption_is_rejected() {
+    let member = Member::new();
+    let corrupt_at = member.append(Bytes::new());
+    member.append(raise_feature_version());
+    flip_bit(member.paths("wal").last().unwrap(), corrupt_at);
 
     member.assert_rejected(&format!("feature version {NEWER}"));
 }
@@ -124,21 +173,19 @@ fn newer_feature_version_in_the_wal_is_rejected() {
 fn newer_format_version_of_any_file_is_rejected() {
     for extension in ["manifest", "run", "wal", "0"] {
         let member = Member::new();
-        let mut files = member.files().into_iter();
-        let (path, mut bytes) =
-            files.rfind(|(path, _)| path.extension() == Some(extension.as_ref())).unwrap();
+        member.raise_format_version(extension);
 
-        bytes[8] = 99;
-        // The offset of the checksum, and the bytes after it that it also covers.
-        let (crc_at, rest) = match extension {
-            "manifest" => (bytes.len() - 4, 0..0),
-            "run" => (12, 16..64),
-            "wal" => (508, 0..0),
-            _vote_file => (104, 0..0),
-        };
-        let crc = crc32c::crc32c(&[&bytes[..crc_at], &bytes[rest]].concat());
-        bytes[crc_at..][..4].copy_from_slice(&crc.to_le_bytes());
-        fs::write(path, bytes).unwrap();
+        member.assert_rejected("format version 99");
+    }
+}
+
+#[test]
+fn corruption_does_not_hide_a_newer_file() {
+    for (corrupt, newer) in [("run", "run"), ("wal", "0")] {
+        // This directory has two data files.
+        let member = Member::from_fixture("0.6.0/stopped.tar.gz");
+        member.raise_format_version(newer);
+        flip_bit(&member.paths(corrupt)[0], 30);
 
         member.assert_rejected("format version 99");
     }
@@ -169,4 +216,24 @@ fn verify_reports_a_malformed_section() {
 
     let output = member.run_tool("verify --data-dir");
     assert!(!output.status.success() && output.stdout.contains("lease encoding"), "{output}");
+}
+
+#[test]
+fn verify_reports_a_single_corrupt_vote_file() {
+    let member = Member::new();
+    flip_bit(&member.dir.join("member/vote.0"), 44);
+
+    let output = member.run_tool("verify --data-dir");
+    assert!(!output.status.success() && output.stdout.contains("vote.0"), "{output}");
+}
+
+#[test]
+fn verify_reports_a_restore_that_has_no_wal_yet() {
+    let member = Member::new();
+    fs::remove_dir_all(member.dir.join("member")).unwrap();
+    fs::create_dir_all(member.dir.join("member/runs")).unwrap();
+    fs::write(restore_marker_path(&member.dir), "").unwrap();
+
+    let output = member.run_tool("verify --data-dir");
+    assert!(!output.status.success() && output.stderr.contains("restore"), "{output}");
 }

@@ -235,7 +235,7 @@ impl DataDir {
     }
 }
 
-async fn check_no_restore(disk: &dyn Disk, root: &Path) -> Result<(), StorageError> {
+pub(crate) async fn check_no_restore(disk: &dyn Disk, root: &Path) -> Result<(), StorageError> {
     if is_restore_unfinished(disk, root).await {
         return Err(StorageError::UnfinishedRestore { path: root.to_path_buf() });
     }

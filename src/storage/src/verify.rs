@@ -1,10 +1,12 @@
 //! Verifies all files of a stopped member without modifying them.
 
 use crate::checkpoint::manifest::{self, Manifest};
-use crate::data_dir::DataDir;
+use crate::checkpoint::open_listed;
+use crate::data_dir::{DataDir, check_no_restore};
 use crate::data_file::receiver::verify_file;
-use crate::data_file::{self, DataFile, DataFileMeta};
+use crate::data_file::{self, DataFileMeta};
 use crate::error::{IoContext, StorageError};
+use crate::salvage::Salvage;
 use crate::vote::VoteFiles;
 use crate::wal::location;
 use crate::wal::replay::{Replayed, replay};
@@ -24,14 +26,15 @@ pub struct FileReport {
     pub corruption: Option<StorageError>,
 }
 
-/// Verifies every block of every data file referenced by a manifest, and the WAL after the newest
-/// manifest.
+/// Verifies every block of every data file referenced by a manifest, the WAL after the newest
+/// manifest, and the vote files.
 ///
 /// # Errors
 ///
 /// Fails if the directory can't be read, is in use by a running member, or requires a different
 /// version of detcd.
 pub async fn verify(disk: Arc<dyn Disk>, root: &Path) -> Result<Vec<FileReport>, StorageError> {
+    check_no_restore(&*disk, root).await?;
     let wal = location::find(&*disk, &root.join("member")).await?;
     if !disk.exists(&wal).await.context(&wal, "looking for")? {
         return Err(StorageError::NotInitialized { path: wal });
@@ -70,12 +73,22 @@ pub async fn verify(disk: Arc<dyn Disk>, root: &Path) -> Result<Vec<FileReport>,
         newest.get_or_insert(manifest);
     }
 
-    reports.push(match verify_log(&dir, &newest.unwrap_or_default()).await {
+    let votes = VoteFiles::open(dir.disk().clone(), &dir.beside_wal()).await?;
+    if let Some(error) = votes.corruption() {
+        reports.push(FileReport { what: "vote files".to_string(), corruption: Some(error) });
+    }
+
+    reports.push(match verify_log(&dir, &votes, &newest.unwrap_or_default()).await {
         Ok(log) => {
             let what = format!("log: {} segments, to {}", log.segments.len(), log.last_index);
             FileReport { what, corruption: None }
         }
-        Err(error) => FileReport { what: "log".to_string(), corruption: Some(error) },
+        Err(error) => {
+            // Replay stops at the first damage, whereas a repair also checks the rest of the WAL.
+            let unsupported =
+                Salvage::read(&dir, &votes).await.err().filter(StorageError::is_unsupported);
+            FileReport { what: "log".to_string(), corruption: unsupported.or(Some(error)) }
+        }
     });
 
     // Reporting a newer file as corrupt would lead the operator to replace intact data.
@@ -95,13 +108,16 @@ fn verify_sections(manifest: &Manifest, path: &Path) -> Result<(), StorageError>
 
 /// Reads the log after a checkpoint. A log that has lost its last segments looks complete, so it
 /// is also compared with the vote files and with the checkpoint, as a starting member does.
-async fn verify_log(dir: &DataDir, checkpoint: &Manifest) -> Result<Replayed, StorageError> {
+async fn verify_log(
+    dir: &DataDir,
+    votes: &VoteFiles,
+    checkpoint: &Manifest,
+) -> Result<Replayed, StorageError> {
     let index = checkpoint.applied_index;
     let log = replay(&**dir.disk(), &dir.wal_dir(), index).await?;
     dir.check_supported(&log.entries)?;
 
-    let votes = VoteFiles::open(dir.disk().clone(), &dir.beside_wal()).await?;
-    dir.check_log(&votes).await?;
+    dir.check_log(votes).await?;
 
     if log.last_index < index && !checkpoint.installed {
         let what =
@@ -116,12 +132,7 @@ async fn verify_data_file(
     dir: &Path,
     meta: &DataFileMeta,
 ) -> Result<(), StorageError> {
-    let file = DataFile::open(disk, dir, meta.id).await?;
-    if !file.matches(meta) {
-        let what = "manifest lists a different data file with this ID";
-        return Err(StorageError::corrupt(&dir.join(data_file::file_name(meta.id)), 0, what));
-    }
-    verify_file(&file).await
+    verify_file(&open_listed(disk, dir, meta).await?).await
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Rejects a data directory that requires a different version of detcd, before modifying it.
+//! Rejects a data directory that requires a different version of detcd, before opening it.
 
 use super::start_error::StartError;
 use detcd_env::Disk;
@@ -11,8 +11,8 @@ use std::path::Path;
 
 /// Checks the data directory at `root` without modifying or locking it.
 ///
-/// Unreadable files are ignored. Recovery handles those, and repeats the checks on everything that
-/// it loads.
+/// This is a quick check of the newest manifest and, for an empty store, the WAL. Recovery checks
+/// everything that it loads, but by then has removed temporary files and begun a flight recording.
 ///
 /// # Errors
 /// Fails if the data was written by a newer version, or if the cluster has used `--follow`.

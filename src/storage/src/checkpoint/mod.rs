@@ -10,7 +10,7 @@ pub mod manifest;
 
 use crate::checkpoint::manifest::{KEPT, Manifest};
 use crate::data_dir::DataDir;
-use crate::data_file::{self, DataFile};
+use crate::data_file::{self, DataFile, DataFileMeta};
 use crate::directory::TEMPORARY;
 use crate::discard::{Expendable, discard};
 use crate::error::{IoContext, StorageError};
@@ -43,17 +43,31 @@ impl Checkpoint {
     ) -> Result<Checkpoint, StorageError> {
         let manifest = Manifest::load(disk, dir, sequence).await?;
         let mut files = Vec::with_capacity(manifest.files.len());
+        let mut first_damage = None;
         for expected in &manifest.files {
-            let file = DataFile::open(disk, dir, expected.id).await?;
-            if !file.matches(expected) {
-                let path = dir.join(data_file::file_name(expected.id));
-                let what = format!("manifest {sequence} lists a different data file with this ID");
-                return Err(StorageError::corrupt(&path, 0, what));
+            match open_listed(disk, dir, expected).await {
+                Ok(file) => files.push(file),
+                // Continue, because damage must not be repaired if a later file has a newer format.
+                Err(error) if error.is_damage() => first_damage = first_damage.or(Some(error)),
+                Err(error) => return Err(error),
             }
-            files.push(file);
         }
-        Ok(Checkpoint { manifest, files })
+        first_damage.map_or(Ok(Checkpoint { manifest, files }), Err)
     }
+}
+
+/// Opens a data file, and checks that it is the one that a manifest lists.
+pub(crate) async fn open_listed(
+    disk: &dyn Disk,
+    dir: &Path,
+    listed: &DataFileMeta,
+) -> Result<DataFile, StorageError> {
+    let file = DataFile::open(disk, dir, listed.id).await?;
+    if !file.matches(listed) {
+        let what = "manifest lists a different data file with this ID";
+        return Err(StorageError::corrupt(&dir.join(data_file::file_name(listed.id)), 0, what));
+    }
+    Ok(file)
 }
 
 /// The state recovered from disk at startup.

@@ -78,7 +78,7 @@ impl Salvage {
         // All segments and manifests must belong to the same member. If there are none, use the
         // vote files.
         let mut owners = segment::owners(disk, &wal_dir, &names).await?;
-        for &Manifest { cluster_id, member_id, .. } in found.newer.iter().chain(&found.intact) {
+        for &Manifest { cluster_id, member_id, .. } in found.corrupt.iter().chain(&found.intact) {
             owners.push(WalMetadata { cluster_id, member_id });
         }
         owners.dedup();
@@ -99,15 +99,21 @@ impl Salvage {
         names: &[SegmentName],
         found: Checkpoints,
     ) -> Result<Salvage, StorageError> {
-        let Checkpoints { intact: checkpoint, newer, mut replaced, mut damage } = found;
+        let Checkpoints { intact: checkpoint, corrupt, mut replaced, mut damage } = found;
         let disk = &**dir.disk();
         let wal_dir = dir.wal_dir();
         let vote = votes.get().filter(|vote| vote.metadata == metadata);
 
         let mut log = Log::after(checkpoint.as_ref());
-        let Scanned { damage: gaps, end } =
-            Scan::run(disk, &wal_dir, names, metadata, |part| log.add(part)).await?;
-        dir.check_supported(&log.entries)?;
+        let mut readable = ReadableLog::after(checkpoint.as_ref());
+        let add = |part: Part| {
+            readable.add(part.clone());
+            log.add(part);
+        };
+        let Scanned { damage: gaps, end } = Scan::run(disk, &wal_dir, names, metadata, add).await?;
+
+        // Entries after a gap are not kept, but they may show that a newer release wrote the WAL.
+        dir.check_supported(&readable.entries)?;
         damage.extend(gaps);
         replaced.extend(names.iter().map(|name| wal_dir.join(name.file_name())));
         let mut loss = log.loss();
@@ -123,7 +129,7 @@ impl Salvage {
 
         // A manifest's membership is correct even if its data files are corrupt, but a gap in the
         // log may hide a later membership change.
-        let newest = newer.first().or(checkpoint.as_ref());
+        let newest = corrupt.first().or(checkpoint.as_ref());
         let members = newest.map(|manifest| manifest.conf_state.clone()).unwrap_or_default();
         let members = log.changes.iter().fold(members, |members, change| members.changed(change));
         let is_surely_alone = loss == Loss::None && members.voters.iter().eq([&metadata.member_id]);
@@ -144,7 +150,7 @@ impl Salvage {
         }
 
         // Every entry that the member has committed or applied itself was once in its log.
-        let own = newer.iter().chain(&checkpoint).filter(|manifest| !manifest.installed);
+        let own = corrupt.iter().chain(&checkpoint).filter(|manifest| !manifest.installed);
         let applied = own.map(|manifest| manifest.applied_index).max().unwrap_or(0);
         let reached = applied.max(log.hard_state.commit);
         let last_index = log.last.map_or(0, |last| last.index).max(log.end().index);
@@ -169,7 +175,7 @@ impl Salvage {
             entries: log.entries,
             members,
             damage,
-            corrupt_checkpoints: newer,
+            corrupt_checkpoints: corrupt,
             older: None,
             hard_state: vote.map_or(hard_state, |vote| vote.merged_into(hard_state)),
             end: end.max(recorded_end),
@@ -266,7 +272,7 @@ async fn mark_damaged(disk: &dyn Disk, dir: &Path, paths: &[PathBuf]) -> Result<
 struct Checkpoints {
     intact: Option<Manifest>,
     /// Readable manifests with damaged data files, newest first.
-    newer: Vec<Manifest>,
+    corrupt: Vec<Manifest>,
     /// All manifests that are newer than the intact one.
     replaced: Vec<PathBuf>,
     damage: Vec<String>,
@@ -286,7 +292,7 @@ impl Checkpoints {
             // Two checkpoints may share the damaged file.
             found.damage.dedup();
             if let Ok(manifest) = Manifest::load(disk, dir, sequence).await {
-                found.newer.push(manifest);
+                found.corrupt.push(manifest);
             }
             found.replaced.push(dir.join(manifest::file_name(sequence)));
         }

@@ -4,6 +4,7 @@
 //! For a backup, however, an operator who lost entry 11 of 3,000 wants the other 2,999.
 
 use super::Salvage;
+use crate::checkpoint::manifest::Manifest;
 use crate::data_dir::DataDir;
 use crate::directory::DAMAGED;
 use crate::error::{IoContext, StorageError};
@@ -24,17 +25,21 @@ pub struct ReadableLog {
 }
 
 impl ReadableLog {
+    /// An empty log that follows `checkpoint`.
+    pub(super) fn after(checkpoint: Option<&Manifest>) -> ReadableLog {
+        let base =
+            checkpoint.map_or((0, 0), |manifest| (manifest.applied_term, manifest.applied_index));
+        ReadableLog { base, entries: Vec::new() }
+    }
+
     /// Reads the entries after `salvage`'s checkpoint, without modifying any files.
     ///
     /// # Errors
     ///
     /// Fails if a file requires another version, or can't be read for a reason other than damage.
     pub async fn read(dir: &DataDir, salvage: &Salvage) -> Result<ReadableLog, StorageError> {
-        let checkpoint = salvage.checkpoint.as_ref();
-        let base =
-            checkpoint.map_or((0, 0), |manifest| (manifest.applied_term, manifest.applied_index));
         let disk = &**dir.disk();
-        let mut log = ReadableLog { base, entries: Vec::new() };
+        let mut log = ReadableLog::after(salvage.checkpoint.as_ref());
 
         if salvage.loss == Loss::None {
             log.entries.clone_from(&salvage.entries);
@@ -81,7 +86,7 @@ impl ReadableLog {
     }
 
     /// Replays one scanned record. A gap is skipped, so that the entries after it are kept too.
-    fn add(&mut self, part: Part) {
+    pub(super) fn add(&mut self, part: Part) {
         match part {
             Part::Gap | Part::Record(Record::HardState(_)) => {}
             Part::Record(Record::Reset { index, term }) => self.truncate(term, index + 1),

@@ -9,6 +9,7 @@ use detcd_env::Disk;
 use std::path::{Path, PathBuf};
 
 /// A part of a log.
+#[derive(Clone)]
 pub(crate) enum Part {
     Record(Record),
     /// Records are missing here. There may have been any number, of any kind.
