@@ -1,6 +1,8 @@
 //! Manual and scheduled archive verification.
 
-use crate::testbed::{DAMAGED, TIMEOUT, Testbed, check_contains, check_failure, flip_bit};
+use crate::testbed::{
+    CONFLICT, DAMAGED, TIMEOUT, Testbed, check_contains, check_failure, flip_bit,
+};
 use anyhow::Result;
 use harness::{Run, binary, eventually, http};
 use std::fs;
@@ -34,11 +36,7 @@ fn a_short_file_that_claims_a_large_size_is_damaged() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     drop(bed.start_archiver(&[])?);
 
-    let part = &bed.files("part")?[0];
-    let name = part.file_name().unwrap().as_encoded_bytes();
-    let mut forged = b"\xff\xff\xff\xff\x10adetcdar\x02".to_vec();
-    forged.extend(crc32c::crc32c(&[name, &forged].concat()).to_le_bytes());
-    fs::write(part, forged)?;
+    forge_part(&bed, b"\xff\xff\xff\xff\x10adetcdar\x02")?;
 
     let mut verify = Command::new("prlimit");
     verify.args(["--data=2147483648", binary("detcdctl"), "archive", "verify", &bed.target]);
@@ -59,4 +57,22 @@ fn the_scheduled_verification_finds_a_damaged_base_and_replaces_it() -> Result<(
     });
     bed.check_restore(&state)?;
     Ok(())
+}
+
+#[test]
+fn archiver_exits_if_its_base_has_a_newer_format() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    bed.start_archiver(&[])?.stop()?;
+    forge_part(&bed, b"detcdar\x09")?;
+
+    let archiver = bed.spawn_archiver(&["--verify-every=1h"])?;
+    Ok(archiver.expect_exit(CONFLICT, "written by a newer version")?)
+}
+
+/// Replaces the first part of the base snapshot, and gives it a valid checksum.
+fn forge_part(bed: &Testbed, contents: &[u8]) -> Result<()> {
+    let part = &bed.files("part")?[0];
+    let name = part.file_name().unwrap().as_encoded_bytes();
+    let checksum = crc32c::crc32c(&[name, contents].concat()).to_le_bytes();
+    Ok(fs::write(part, [contents, &checksum].concat())?)
 }

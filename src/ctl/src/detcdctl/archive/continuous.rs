@@ -1,11 +1,12 @@
 //! `archive run`: runs the archiver, scheduled verification and the monitoring endpoint.
 
-use super::errors::DAMAGED;
+use super::errors::{CONFLICT, DAMAGED, NEWER};
 use super::moment;
 use super::monitoring::Monitoring;
 use super::reporter::Reporter;
 use super::target::{self, Scratch};
 use super::verify::Report;
+use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
 use anyhow::bail;
@@ -127,7 +128,9 @@ async fn run_archiver(
         biased;
         result = stop_on_signal(&archiver) => result?,
         result = archiver.run() => result?,
-        () = verifier.run(flags.verify_every, &monitoring), if !flags.verify_every.is_zero() => {}
+        failure = verifier.run(flags.verify_every, &monitoring), if !flags.verify_every.is_zero() => {
+            return Err(failure);
+        }
     }
 
     let status = archiver.status();
@@ -159,6 +162,11 @@ async fn stop_on_signal(archiver: &Archiver) -> Result<()> {
     Err(Failure::of("stopped, but the last writes may not be archived").explained())
 }
 
+/// The message of a verification that found a file from a newer release.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct NewerFormat(String);
+
 /// Verifies the archive in a child process, because a trial restore holds all keys in memory. This
 /// keeps the archiver small and responsive.
 struct Verifier<'a> {
@@ -169,8 +177,9 @@ struct Verifier<'a> {
 }
 
 impl Verifier<'_> {
-    /// Verifies as soon as there is a base, and then after each `interval`. It never returns.
-    async fn run(&self, interval: Duration, monitoring: &Monitoring) {
+    /// Verifies as soon as there is a base, and then after each `interval`. Returns only if the
+    /// archive contains a newer release's files, since this release could not restore it.
+    async fn run(&self, interval: Duration, monitoring: &Monitoring) -> Failure {
         loop {
             while self.archiver.status().base.is_none() {
                 sleep(Duration::from_secs(1)).await;
@@ -183,6 +192,10 @@ impl Verifier<'_> {
                     self.reporter.log(&format!("verified {report}"));
                     self.archiver.set_damaged(false);
                     sleep(interval).await;
+                }
+                Err(error) if error.is::<NewerFormat>() => {
+                    let failure = Failure::new(CONFLICT, error.to_string());
+                    return failure.because(Cause::File { hint: NEWER });
                 }
                 Err(error) => {
                     self.reporter.log(&format!("Warning: verification failed: {error}"));
@@ -204,7 +217,11 @@ impl Verifier<'_> {
         if !output.status.success() {
             let stderr = String::from_utf8_lossy(&output.stderr);
             let reason = stderr.lines().find_map(|line| line.strip_prefix("Error: "));
-            bail!("{} ({})", reason.unwrap_or("no message"), output.status);
+            let reason = reason.unwrap_or("no message");
+            if output.status.code() == Some(CONFLICT.into()) {
+                bail!(NewerFormat(reason.to_string()));
+            }
+            bail!("{reason} ({})", output.status);
         }
         Ok(serde_json::from_slice(&output.stdout)?)
     }

@@ -6,7 +6,7 @@ use detcd_archive::Error;
 
 /// The exit code for missing or corrupt archive files.
 pub(super) const DAMAGED: u8 = BAD_INPUT;
-/// The exit code if the archive belongs to another archiver or cluster.
+/// The exit code if the archive belongs to another archiver or cluster, or to a newer release.
 pub(super) const CONFLICT: u8 = 6;
 
 const DAMAGE: &str = "Revisions before this point, or after a later base snapshot, may still be \
@@ -18,6 +18,8 @@ const OTHER_CLUSTER: &str = "Check --endpoints. If the cluster was intentionally
 const DIVERGED: &str = "Check that the target belongs to this cluster. If the cluster has lost its \
     data, restore it from this archive. If it was intentionally restored or wiped, pass \
     --allow-new-cluster.";
+pub(super) const NEWER: &str =
+    "Keep the archive. Use the newer detcdctl, or archive to another target.";
 const ONE_ARCHIVER: &str = "Run only one archiver per target.";
 const TIME: &str = "Choose a time or revision within these ranges. Timestamps are stored only once \
     a minute while the cluster is idle; use `latest` to include all archived writes.";
@@ -32,6 +34,7 @@ impl From<Error> for Failure {
             Error::Diverged(_) => (CONFLICT, DIVERGED),
             Error::TimeOutside { .. } => (ERROR, TIME),
             Error::Superseded => (CONFLICT, ONE_ARCHIVER),
+            Error::NewerFormat(_) => (CONFLICT, NEWER),
             Error::AmbiguousGeneration(_) | Error::NoGeneration(_) | Error::NoBase(_) => {
                 (ERROR, LIST)
             }
