@@ -41,6 +41,8 @@ pub(crate) fn for_error(error: &(dyn Error + 'static)) -> Option<&'static str> {
         for_io(error)
     } else if let Some(ReadError::Io { error, .. }) = error.downcast_ref() {
         for_io(error)
+    } else if let Some(ReadError::NewerFormat { .. }) = error.downcast_ref() {
+        Some("Use the detcdutl from the release that wrote the recording.")
     } else if let Some(KeyError::Read { error, .. }) = error.downcast_ref() {
         for_io(error)
     } else if let Some(TlsError::Read { error, .. } | TlsError::ReadCa { error, .. }) =

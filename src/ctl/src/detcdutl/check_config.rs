@@ -46,7 +46,9 @@ pub(crate) fn run(args: &CheckConfig) -> Result<()> {
     if !warnings.is_empty() {
         bail!(LocalError::InsecureSettings { count: warnings.len() });
     }
-    println!("ok       no security warnings");
+
+    let caveat = if config.warnings.is_empty() { "" } else { ", but review the warnings above" };
+    println!("ok       no security warnings{caveat}");
     Ok(())
 }
 
