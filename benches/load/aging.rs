@@ -1,23 +1,30 @@
 //! Ages a cluster with short-lived keys, and measures what maintenance costs before and after.
 
-mod maintenance;
-
 use crate::DETCD;
 use crate::client::{LARGE_QUOTA, key, kv, requests, shuffle, value};
+use crate::members::{ExpectedKeys, Members};
 use crate::report::{figure, markdown_table};
 use anyhow::Result;
 use clap::{Args, value_parser};
 use detcd_proto::etcdserverpb as pb;
 use futures::{StreamExt, TryStreamExt, stream};
-use maintenance::{COLUMNS, Members};
+use harness::{Cluster, usage};
 use std::ops::Range;
 use std::path::PathBuf;
+use std::time::Duration;
 use tonic::transport::Channel;
 
-const KEYS_PER_TXN: u64 = 100;
-const SHORT_VALUE_BYTES: usize = 16;
+/// The figures that `measure` returns. All are per member.
+const COLUMNS: &str = "compaction CPU s | anonymous MiB | peak RSS MiB | disk MiB | \
+    backup CPU s | backup MiB | restart s | restart CPU s | restart peak RSS MiB | join s | \
+    join CPU s";
+
+const MEMBERS: usize = 3;
+/// Long enough for an idle detcd member to take a checkpoint and rewrite its data files.
+const SETTLE_TIME: Duration = Duration::from_secs(35);
+const MIB: f64 = 1_048_576.0;
+const HOT_VALUE_BYTES: usize = 16;
 const PUTS_IN_FLIGHT: usize = 200;
-const TXNS_IN_FLIGHT: usize = 8;
 /// One key in this many is updated before the measured compaction.
 const UPDATED_PART: u64 = 40;
 
@@ -53,7 +60,7 @@ pub(crate) struct AgingOptions {
 pub(crate) async fn run(options: &AgingOptions) -> Result<()> {
     let mut flags = vec![LARGE_QUOTA];
     flags.extend(options.flags.iter().map(String::as_str));
-    let mut members = Members::start(&options.server, &flags)?;
+    let mut members = Members::new(Cluster::start(&options.server, MEMBERS, &flags)?);
     update(&members.connect().await?, options, 0..options.keys, 1).await?;
 
     let mut table = markdown_table(&format!("deleted keys | {COLUMNS}"));
@@ -69,7 +76,7 @@ pub(crate) async fn run(options: &AgingOptions) -> Result<()> {
             update(&channel, options, middle..middle + options.keys / UPDATED_PART, 1).await?;
 
             let mut row = vec![(round * options.round_keys).to_string()];
-            row.extend(members.measure(options.keys).await?.into_iter().map(figure));
+            row.extend(measure(&mut members, options.keys).await?.into_iter().map(figure));
             println!("round {round}: {}", row.join(" | "));
             table.add_row(row);
         }
@@ -77,6 +84,33 @@ pub(crate) async fn run(options: &AgingOptions) -> Result<()> {
 
     println!("\n{table}");
     Ok(())
+}
+
+/// Returns the figures that `COLUMNS` names. Fails if a member lacks any of the `keys`.
+async fn measure(members: &mut Members, keys: u64) -> Result<Vec<f64>> {
+    let channel = members.connect().await?;
+    let first = [members.cluster.pids()[0]];
+
+    let cpu_before = usage::cpu_seconds(&first);
+    requests::compact(&channel).await?;
+    let mut figures = vec![usage::cpu_seconds(&first) - cpu_before];
+
+    tokio::time::sleep(SETTLE_TIME).await;
+    figures.push(usage::anonymous_mib(&first));
+    let peaks = members.cluster.pids().into_iter().map(|pid| usage::peak_rss_mib(&[pid]));
+    figures.push(peaks.fold(0.0, f64::max));
+    figures.push(usage::disk_bytes(&members.cluster.members[0].dir) as f64 / MIB);
+
+    let cpu_before = usage::cpu_seconds(&first);
+    let backup_bytes = requests::receive_backup(channel).await?;
+    figures.extend([usage::cpu_seconds(&first) - cpu_before, backup_bytes as f64 / MIB]);
+
+    // The range also covers the deleted keys, which sort before the permanent ones.
+    let range = pb::RangeRequest { key: "/".into(), range_end: key(keys), ..Default::default() };
+    let expected = ExpectedKeys { range, count: keys as i64 };
+    figures.extend(members.restart_all(&expected).await?);
+    figures.extend(members.replace_last(&expected).await?);
+    Ok(figures)
 }
 
 /// Runs one round of aging. The first `round` is 1.
@@ -87,20 +121,7 @@ async fn age(channel: &Channel, options: &AgingOptions, round: u64) -> Result<()
         update(channel, options, share, spacing).await?;
     }
 
-    let txns = (0..round_keys).step_by(KEYS_PER_TXN as usize).map(|first| async move {
-        let numbers = first..round_keys.min(first + KEYS_PER_TXN);
-        let keys = numbers.map(|number| format!("/events/default/{round:08}/{number:016}").into());
-        kv(channel).txn(requests::put_all(keys, SHORT_VALUE_BYTES)).await.map(drop)
-    });
-    stream::iter(txns).buffer_unordered(TXNS_IN_FLIGHT).try_collect::<()>().await?;
-
-    let events = pb::DeleteRangeRequest {
-        key: "/events/".into(),
-        range_end: "/events0".into(),
-        prev_kv: false,
-    };
-    kv(channel).delete_range(events).await?;
-    maintenance::compact(channel).await
+    requests::churn_keys(channel, round, round_keys).await
 }
 
 /// Updates the permanent keys at these positions in a fixed random permutation. Interleaved puts to
@@ -115,7 +136,7 @@ async fn update(
         let put = if step.is_multiple_of(spacing) {
             requests::put(key(shuffle(step / spacing, options.keys)), value(options.val_size))
         } else {
-            requests::put("hot".into(), value(SHORT_VALUE_BYTES))
+            requests::put("hot".into(), value(HOT_VALUE_BYTES))
         };
         kv(channel).put(put).await.map(drop)
     });

@@ -5,14 +5,16 @@
 //! | `publish` | the figures of the README and of `docs/reference/performance.md` |
 //! | `large`, `churn`, `size`, `aging` | the large runs of `docs/reference/performance.md` |
 //! | `client` | connections, keys, requests, and when to send them |
+//! | `members` | rolling restarts and member replacement |
 //! | `report` | latencies, tables and charts |
 //!
-//! The benchmarks use `client` and `report`, and never each other.
+//! The benchmarks use `client`, `members` and `report`, and never each other.
 
 mod aging;
 mod churn;
 mod client;
 mod large;
+mod members;
 mod publish;
 mod report;
 mod size;

@@ -1,5 +1,6 @@
-//! Soak test clients: writers, lease holders, watchers, a lister and a compactor.
+//! Soak test clients: writers, lease holders, watchers, logins, a lister and a compactor.
 
+use super::auth;
 use crate::client::objects::{self, PREFIX, PREFIX_END, in_time};
 use crate::client::{connect, connect_all, kv, mix, requests, value};
 use crate::report::Sample;
@@ -8,6 +9,8 @@ use detcd_proto::etcdserverpb as pb;
 use futures::stream;
 use pb::lease_client::LeaseClient;
 use pb::watch_client::WatchClient;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
@@ -27,6 +30,7 @@ const EXPIRY_WAIT: Duration = Duration::from_secs(2 * LEASE_TTL_SECONDS + 5);
 const RENEWALS: usize = 4;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 const KEYS_PER_LEASE: i64 = 3;
+const LOGIN_INTERVAL: Duration = Duration::from_secs(5);
 const LIST_INTERVAL: Duration = Duration::from_secs(5);
 const LIST_PAGES: usize = 4;
 /// How long each of the watchers keeps a connection.
@@ -43,10 +47,12 @@ pub(super) struct Tally {
     pub(super) events: u64,
     pub(super) reconnects: u64,
     pub(super) leases: u64,
+    pub(super) logins: u64,
     pub(super) pages: u64,
     pub(super) compactions: u64,
 }
 
+#[derive(Clone)]
 struct Object {
     number: u64,
     revision: i64,
@@ -63,6 +69,8 @@ pub(super) struct Clients {
     urls: Vec<String>,
     channels: Vec<Channel>,
     initial_keys: u64,
+    /// The number of the next object to create.
+    next_object: AtomicU64,
     value_bytes: usize,
     /// Objects with no write in flight. A writer removes its object from the list, so that an
     /// update never races with a deletion.
@@ -81,6 +89,7 @@ impl Clients {
             channels: connect_all(&urls, urls.len()).await?,
             urls,
             initial_keys: keys,
+            next_object: AtomicU64::new(keys),
             value_bytes,
             idle: Mutex::new(idle.collect()),
             tally: Mutex::default(),
@@ -92,6 +101,7 @@ impl Clients {
         let mut tasks = JoinSet::new();
         tasks.spawn(self.clone().run_writers(rate));
         tasks.spawn(self.clone().run_leases());
+        tasks.spawn(self.clone().run_logins());
         tasks.spawn(self.clone().run_lister());
         tasks.spawn(self.clone().run_compactor(compaction));
         for seconds in WATCH_SECONDS {
@@ -109,7 +119,31 @@ impl Clients {
         &self.channels[number as usize % self.channels.len()]
     }
 
-    async fn run_writers(self: Arc<Self>, rate: u64) {
+    /// Checks that a member has each object's last acknowledged write, and returns the number of
+    /// objects. No new writes may start in the meantime.
+    pub(super) async fn check_acknowledged(&self, url: &str) -> Result<usize> {
+        let channel = connect(url).await?;
+        let acknowledged = self.idle.lock().expect("lock poisoned").clone();
+
+        let all = pb::RangeRequest { keys_only: true, ..objects::all_at(0) };
+        let stored = in_time(kv(&channel).range(all)).await?.into_inner().kvs;
+        let revisions: BTreeMap<_, _> =
+            stored.iter().map(|kv| (&kv.key, kv.mod_revision)).collect();
+
+        for object in &acknowledged {
+            let key = objects::key(object.number);
+            let revision = revisions.get(&key).copied().unwrap_or(0);
+            ensure!(
+                revision >= object.revision,
+                "{url} lost revision {} of {key:?}",
+                object.revision
+            );
+        }
+        Ok(acknowledged.len())
+    }
+
+    /// Sends `rate` writes per second until canceled.
+    pub(super) async fn run_writers(self: Arc<Self>, rate: u64) {
         let begin = Instant::now();
         let writers = Arc::new(Semaphore::new(WRITERS));
         for number in 0.. {
@@ -129,7 +163,7 @@ impl Clients {
     async fn write(&self, number: u64) -> Result<(), Status> {
         let channel = self.channel(number);
         let mut object = match number % 10 {
-            0 => Object { number: self.initial_keys + number / 10, revision: 0 },
+            0 => Object { number: self.next_object.fetch_add(1, Ordering::Relaxed), revision: 0 },
             5 => {
                 let key = objects::key(self.take_random(number).number);
                 let delete = pb::DeleteRangeRequest { key, ..Default::default() };
@@ -155,9 +189,12 @@ impl Clients {
     }
 
     async fn run_leases(self: Arc<Self>) {
+        let mut holders = JoinSet::new();
         for number in 0..u64::MAX {
+            while holders.try_join_next().is_some() {}
+
             let clients = self.clone();
-            tokio::spawn(async move {
+            holders.spawn(async move {
                 if let Err(error) = clients.hold_lease(number).await {
                     clients.report("lease", &error);
                 }
@@ -202,6 +239,16 @@ impl Clients {
         ensure!(left == 0, "{left} keys have outlived lease {id:x}");
         self.tally().leases += 1;
         Ok(())
+    }
+
+    async fn run_logins(self: Arc<Self>) {
+        for number in 0..u64::MAX {
+            sleep(LOGIN_INTERVAL).await;
+            match auth::log_in_and_read(self.channel(number)).await {
+                Ok(()) => self.tally().logins += 1,
+                Err(error) => self.report("login", &error),
+            }
+        }
     }
 
     async fn run_lister(self: Arc<Self>) {

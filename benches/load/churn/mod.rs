@@ -1,10 +1,15 @@
 //! A three-member soak test that detects growth in memory, disk usage, open files or latency.
+//!
+//! The members use mTLS, authentication and a memory limit. The run ends with a rolling restart and
+//! a member replacement.
 
+mod auth;
 mod clients;
 mod samples;
 
 use crate::DETCD;
-use crate::client::objects;
+use crate::client::{make_certificates, objects};
+use crate::members::{ExpectedKeys, Members};
 use crate::report::{Cores, CpuTimes, Sample};
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
@@ -16,6 +21,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Each compaction keeps the history of the last interval.
@@ -26,7 +32,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ChurnOptions {
     /// Run time in minutes. With a multiple of 20, each quarter has the same number of compactions.
-    #[arg(long, default_value_t = 60.0)]
+    #[arg(long, default_value_t = 120.0)]
     minutes: f64,
     /// Writes per second.
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u64).range(1..))]
@@ -37,6 +43,9 @@ pub(crate) struct ChurnOptions {
     /// Value size in bytes.
     #[arg(long, default_value_t = 2048)]
     val_size: usize,
+    /// Each member's memory limit in MiB.
+    #[arg(long, default_value_t = 256)]
+    memory_limit_mib: u64,
     /// Output file for samples, as JSON Lines. Must not already exist.
     #[arg(long, value_name = "FILE")]
     samples: PathBuf,
@@ -47,26 +56,62 @@ pub(crate) struct ChurnOptions {
 
 /// Runs the soak test, draws the chart and prints the table. Fails if any check fails.
 pub(crate) async fn run(options: &ChurnOptions) -> Result<()> {
-    record(options).await?;
+    let certificates = make_certificates()?;
+    let mut cluster = certificates.prepare(Path::new(DETCD), MEMBERS.len(), true)?;
+    cluster.add_flag(format!("--memory-limit-bytes={}", options.memory_limit_mib << 20));
+    let mut cluster = cluster.start_all()?;
+
+    let clients = Clients::new(cluster.endpoints(), options.keys, options.val_size).await?;
+    auth::enable(clients.channel(0)).await?;
+    record(&mut cluster, &clients, options).await?;
 
     let samples = Samples::read(&options.samples)?;
     let verdict = samples.judge();
     if let Some(path) = &options.chart {
         fs::write(path, samples.chart()).with_context(|| path.display().to_string())?;
     }
+
+    restart_and_replace(Members::new(cluster), &clients, options.rate).await?;
     verdict
 }
 
-/// Runs the cluster and its clients, and appends each sample to the file.
-async fn record(options: &ChurnOptions) -> Result<()> {
-    let mut cluster = Cluster::start(Path::new(DETCD), MEMBERS.len(), &[])?;
+/// Kills and restarts each member and then replaces one, while writes continue. Writes to a member
+/// that is down are expected to fail, but acknowledged writes must survive.
+async fn restart_and_replace(
+    mut members: Members,
+    clients: &Arc<Clients>,
+    rate: u64,
+) -> Result<()> {
+    let revision = objects::revision(clients.channel(0)).await?;
+    let count = objects::count(clients.channel(0), revision).await?;
+    let expected = ExpectedKeys { range: objects::all_at(revision), count };
+    let writers = tokio::spawn(clients.clone().run_writers(rate));
+
+    let [seconds, _, peak_mib] = members.restart_all(&expected).await?;
+    println!("rolling restart: median {seconds:.1} s and {peak_mib:.0} MiB per member");
+    let [seconds, _] = members.replace_last(&expected).await?;
+    println!("replacement: the new member served all keys after {seconds:.1} s");
+
+    writers.abort();
+    for url in members.urls() {
+        let keys = clients.check_acknowledged(url).await?;
+        println!("{url} has the last acknowledged write of all {keys} keys");
+    }
+    Ok(())
+}
+
+/// Runs the clients, and appends each sample to the file.
+async fn record(
+    cluster: &mut Cluster,
+    clients: &Arc<Clients>,
+    options: &ChurnOptions,
+) -> Result<()> {
     let mut file = File::create_new(&options.samples).context("--samples must be a new file")?;
     for (member, pid) in cluster.members.iter().zip(cluster.pids()) {
         println!("pid {pid}, {}, {}", member.client_url, member.dir.display());
     }
 
     let probe = File::create(cluster.members[0].dir.with_file_name("probe"))?;
-    let clients = Clients::new(cluster.endpoints(), options.keys, options.val_size).await?;
     let mut tasks = clients.spawn(options.rate, COMPACTION_INTERVAL);
 
     let begin = Instant::now();
@@ -88,7 +133,7 @@ async fn record(options: &ChurnOptions) -> Result<()> {
         figures.add("keys", keys.map_or(f64::NAN, |keys| keys as f64));
         figures.add_clients(tally, cores.elapsed);
         figures.add_cores(&cores);
-        figures.add_members(&cluster);
+        figures.add_members(cluster);
         before = now;
 
         let line = serde_json::to_string(&figures.0)? + "\n";
@@ -140,6 +185,7 @@ impl Figures {
         self.add("events", tally.events as f64);
         self.add("reconnects", tally.reconnects as f64);
         self.add("leases", tally.leases as f64);
+        self.add("logins", tally.logins as f64);
         self.add("pages", tally.pages as f64);
         self.add("compactions", tally.compactions as f64);
     }

@@ -91,7 +91,7 @@ impl Samples {
         }
         println!("\n{table}\n\nIn {:.1} minutes:", largest(self.series("seconds")) / 60.0);
 
-        for name in ["events", "reconnects", "leases", "pages", "compactions"] {
+        for name in ["events", "reconnects", "leases", "logins", "pages", "compactions"] {
             println!("  {} {name}", self.series(name).iter().sum::<f64>());
             if largest(self.last_quarters(name).concat()) == 0.0 {
                 faults.push(format!("no {name} in the second half"));

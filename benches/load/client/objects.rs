@@ -142,6 +142,7 @@ async fn put_all(channel: &Channel, numbers: Range<u64>, value_bytes: usize) -> 
     }
 }
 
-fn all_at(revision: i64) -> pb::RangeRequest {
+/// A request for all objects. Revision 0 is the latest.
+pub(crate) fn all_at(revision: i64) -> pb::RangeRequest {
     pb::RangeRequest { key: PREFIX, range_end: PREFIX_END, revision, ..Default::default() }
 }

@@ -79,6 +79,37 @@ pub(crate) async fn fill(
     Ok(revisions)
 }
 
+/// Ages a store by creating, deleting and compacting `count` keys, whose names include `round`.
+pub(crate) async fn churn_keys(channel: &Channel, round: u64, count: u64) -> Result<()> {
+    const KEYS_PER_TXN: u64 = 100;
+    const VALUE_BYTES: usize = 16;
+    const TXNS_IN_FLIGHT: usize = 8;
+
+    let txns = (0..count).step_by(KEYS_PER_TXN as usize).map(|first| async move {
+        let numbers = first..count.min(first + KEYS_PER_TXN);
+        let keys = numbers.map(|number| format!("/events/default/{round:08}/{number:016}").into());
+        kv(channel).txn(put_all(keys, VALUE_BYTES)).await.map(drop)
+    });
+    stream::iter(txns).buffer_unordered(TXNS_IN_FLIGHT).try_collect::<()>().await?;
+
+    let events = pb::DeleteRangeRequest {
+        key: "/events/".into(),
+        range_end: "/events0".into(),
+        prev_kv: false,
+    };
+    kv(channel).delete_range(events).await?;
+    compact(channel).await
+}
+
+/// Compacts all history, and waits until the member has removed it. The preceding put lets the
+/// compaction remove the latest tombstones.
+pub(crate) async fn compact(channel: &Channel) -> Result<()> {
+    let response = kv(channel).put(put("compacted".into(), "".into())).await?;
+    let revision = response.into_inner().header.context("a response has no header")?.revision;
+    kv(channel).compact(pb::CompactionRequest { revision, physical: true }).await?;
+    Ok(())
+}
+
 /// Reads one key. It is an error if the key does not exist.
 pub(crate) async fn read(
     client: &mut KvClient<Channel>,

@@ -5,6 +5,7 @@ mod options;
 mod pages;
 mod parts;
 mod results;
+mod slow_fsync;
 
 pub(crate) use options::PublishOptions;
 
@@ -104,19 +105,21 @@ async fn measure_part(
     recorder: &mut Recorder<'_>,
 ) -> Result<()> {
     let part = recorder.part;
-    let members = if part == Part::Backup { 1 } else { MEMBERS };
-    let mut cluster = if part == Part::Tls {
-        start_with_tls(binary, certificates)?
-    } else {
-        Cluster::start(binary, members, &[])?
+    let mut cluster = match part {
+        Part::Tls => start_with_tls(binary, certificates)?,
+        Part::SlowFsync => slow_fsync::start(binary, MEMBERS)?,
+        Part::Backup => Cluster::start(binary, 1, &[])?,
+        _ => Cluster::start(binary, MEMBERS, &[])?,
     };
 
     match part {
-        Part::Plain | Part::Tls => calls::measure(&cluster, options, recorder).await,
+        Part::Plain | Part::Tls | Part::SlowFsync | Part::Aged => {
+            calls::measure(&cluster, options, recorder).await
+        }
         Part::Curve => curve::measure(&cluster, options, recorder).await,
         Part::Kubernetes => kubernetes::measure(&cluster, options, recorder).await,
         Part::Backup => backup::measure(&cluster, recorder).await,
-        Part::Failover => failover::measure(&mut cluster, options, recorder).await,
+        Part::Failover => failover::measure(&mut cluster, recorder).await,
     }
 }
 

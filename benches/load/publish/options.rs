@@ -11,7 +11,7 @@ pub(crate) struct PublishOptions {
     #[arg(long, required_unless_present_any = ["parts", "render"])]
     pub(super) etcd: Option<PathBuf>,
     /// Number of measurement rounds.
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 3)]
     pub(super) rounds: usize,
     /// Measure only these parts, without updating the pages.
     #[arg(long, value_delimiter = ',')]
@@ -32,6 +32,8 @@ pub(crate) struct PublishOptions {
 pub(super) enum Part {
     Plain,
     Tls,
+    SlowFsync,
+    Aged,
     Curve,
     Kubernetes,
     Backup,

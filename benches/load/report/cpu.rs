@@ -1,10 +1,6 @@
 //! Attributes CPU usage to the servers, the load generator and other processes.
 
-use anyhow::{Context, Result, ensure};
 use harness::usage;
-use std::collections::BTreeMap;
-use std::fs;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// A snapshot of cumulative CPU times.
@@ -44,32 +40,4 @@ impl CpuTimes {
         let generator = (self.generator_seconds - before.generator_seconds) / seconds;
         Cores { elapsed, servers, generator, others: (machine - servers - generator).max(0.0) }
     }
-}
-
-/// Waits for `duration`, and returns the CPU time that the processes have used meanwhile.
-///
-/// [`CpuTimes`] counts in ticks of 10 ms, which is too coarse for an idle process. This counts
-/// nanoseconds, but misses a thread that ends before the wait does.
-pub(crate) async fn exact_cpu_time(pids: &[u32], duration: Duration) -> Result<Duration> {
-    let before = thread_times_ns(pids)?;
-    tokio::time::sleep(duration).await;
-
-    let mut used_ns = 0;
-    for (thread, time_ns) in thread_times_ns(pids)? {
-        used_ns += time_ns - before.get(&thread).unwrap_or(&0);
-    }
-    ensure!(used_ns > 0, "this kernel reports no CPU time in /proc/PID/task/*/schedstat");
-    Ok(Duration::from_nanos(used_ns))
-}
-
-/// The time that each thread of the processes has run, by its path in `/proc`.
-fn thread_times_ns(pids: &[u32]) -> Result<BTreeMap<PathBuf, u64>> {
-    let mut times_ns = BTreeMap::new();
-    for thread in usage::threads(pids) {
-        // The thread may have ended just now.
-        let Ok(text) = fs::read_to_string(thread.join("schedstat")) else { continue };
-        let (time_ns, _) = text.split_once(' ').context("a schedstat file has only one field")?;
-        times_ns.insert(thread, time_ns.parse()?);
-    }
-    Ok(times_ns)
 }

@@ -10,15 +10,15 @@ pub(crate) fn markdown_table(titles: &str) -> Table {
     table
 }
 
-/// Formats a value with about three significant digits: `1234`, `12.3`, `0.123`.
+/// Rounds to two significant figures, since repeated runs do not agree on a third: `1200`, `0.12`.
 pub(crate) fn figure(value: f64) -> String {
-    let decimals = match value.abs() {
-        100.0.. => 0,
-        10.0.. => 1,
-        1.0.. => 2,
-        _ => 3,
-    };
-    format!("{value:.decimals$}")
+    if !value.is_normal() {
+        return value.to_string();
+    }
+
+    let rounded: f64 = format!("{value:.1e}").parse().expect("a formatted float should parse");
+    let decimals = (1.0 - rounded.abs().log10().floor()).max(0.0) as usize;
+    format!("{rounded:.decimals$}")
 }
 
 /// The median of the finite values, or NaN if there are none.
@@ -40,4 +40,15 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
 /// The duration in fractional milliseconds.
 pub(crate) fn millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::figure;
+
+    #[test]
+    fn figures_have_two_significant_digits() {
+        let figures = [25_764.0, 99.6, 9.96, 2.0, 0.466, 0.005_58, 0.0].map(figure);
+        assert_eq!(figures, ["26000", "100", "10", "2.0", "0.47", "0.0056", "0"]);
+    }
 }

@@ -5,6 +5,6 @@ mod cpu;
 mod figures;
 mod sample;
 
-pub(crate) use cpu::{Cores, CpuTimes, exact_cpu_time};
+pub(crate) use cpu::{Cores, CpuTimes};
 pub(crate) use figures::{figure, markdown_table, median, millis};
 pub(crate) use sample::{Percentiles, Sample, Summary};

@@ -132,8 +132,7 @@ impl Certificates {
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         let mut cluster = Cluster::prepare(binary, count, &flags)?;
         for member in &mut cluster.members {
-            member.client_url = member.client_url.replace("http:", "https:");
-            member.peer_url = member.peer_url.replace("http:", "https:");
+            member.use_tls();
         }
         Ok(cluster)
     }

@@ -53,6 +53,12 @@ impl Member {
             child: None,
         })
     }
+
+    /// Switches both URLs to `https`.
+    pub fn use_tls(&mut self) {
+        self.client_url = self.client_url.replace("http:", "https:");
+        self.peer_url = self.peer_url.replace("http:", "https:");
+    }
 }
 
 /// A cluster of member processes with its own scratch directory.
@@ -112,7 +118,10 @@ impl Cluster {
     }
 
     /// Spawns all members before it waits for any, because none is ready without a quorum.
-    pub(crate) fn start_all(mut self) -> io::Result<Cluster> {
+    ///
+    /// # Errors
+    /// Fails if a member cannot be spawned or does not become ready.
+    pub fn start_all(mut self) -> io::Result<Cluster> {
         for index in 0..self.members.len() {
             self.spawn(index)?;
         }
@@ -238,6 +247,11 @@ impl Cluster {
         ];
         flags.extend(self.extra.iter().cloned());
         flags
+    }
+
+    /// Adds a flag to all future starts. Running members are unaffected.
+    pub fn add_flag(&mut self, flag: String) {
+        self.extra.push(flag);
     }
 
     /// Sets the binary for future starts. Running members are unaffected.

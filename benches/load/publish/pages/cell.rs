@@ -74,13 +74,13 @@ impl Cell {
     }
 
     fn ratio_text(&self) -> Option<String> {
-        Some(self.bold_if_loss(format!("{:.2}", self.ratio()?)))
+        Some(self.bold_if_loss(figure(self.ratio()?)))
     }
 
     /// The lowest and the highest ratio of one round, if there were several rounds.
     fn spread_text(&self) -> Option<String> {
         let [lowest, .., highest] = self.round_ratios[..] else { return None };
-        Some(format!("{lowest:.2}-{highest:.2}"))
+        Some(format!("{}-{}", figure(lowest), figure(highest)))
     }
 
     fn bold_if_loss(&self, text: String) -> String {

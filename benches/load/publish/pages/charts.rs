@@ -4,6 +4,7 @@ use crate::publish::options::Part;
 use crate::publish::parts::curve;
 use crate::publish::results::{Metric, Results, SERVERS, Server};
 use crate::report::chart::{self, COLOURS, Line, Panel};
+use crate::report::figure;
 
 /// Two bars for each workload, all on one scale from zero. Sizes are pixels.
 pub(super) fn rates(results: &Results) -> String {
@@ -30,7 +31,7 @@ pub(super) fn rates(results: &Results) -> String {
         svg += &chart::text(16.0, top + 24.0, "start", row);
         for (side, rate) in rates[index].iter().enumerate() {
             let y = top + 20.0 * side as f64;
-            svg += &bar(LEFT, y, rate / highest * BAR_MAX, COLOURS[side], &format!("{rate:.0}"));
+            svg += &bar(LEFT, y, rate / highest * BAR_MAX, COLOURS[side], &figure(*rate));
         }
     }
 

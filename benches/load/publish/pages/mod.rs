@@ -9,6 +9,7 @@ use crate::publish::options::Part;
 use crate::publish::parts::{calls, curve, kubernetes};
 use crate::publish::results::{Metric, Results, SERVERS, Server};
 use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
 use std::fs;
 use std::path::Path;
 
@@ -19,9 +20,7 @@ const END: &str = "<!-- to here -->\n";
 /// Regenerates the pages under `root`. Fails if the results lack a server or a part.
 pub(super) fn write(root: &Path, results: &Results) -> Result<()> {
     ensure!(results.names.len() == SERVERS.len(), "the pages need results of both servers");
-    for part in
-        [Part::Plain, Part::Tls, Part::Curve, Part::Kubernetes, Part::Backup, Part::Failover]
-    {
+    for &part in Part::value_variants() {
         ensure!(!results.rows(part, Metric::Time).is_empty(), "the results lack {part:?}");
     }
 
@@ -64,9 +63,10 @@ fn durations(results: &Results) -> String {
     let calls = calls::DURATION.as_secs_f64() * results.time_scale;
     let curve = curve::DURATION.as_secs_f64() * results.time_scale;
     let kubernetes = kubernetes::DURATION.as_secs_f64() * results.time_scale;
+    let idle = kubernetes::IDLE_DURATION.as_secs_f64() * results.time_scale;
     format!(
-        "A round measures each workload for {calls:.2} s, each offered rate for {curve:.1} s, and \
-         the Kubernetes load for {kubernetes:.0} s.\n"
+        "A round measures each workload for {calls} s, each offered rate for {curve} s, the \
+         Kubernetes workload for {kubernetes} s,\nand idle CPU usage for {idle} s.\n"
     )
 }
 

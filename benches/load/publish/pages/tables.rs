@@ -2,7 +2,7 @@
 
 use super::cell::Cell;
 use crate::publish::options::{Part, Workload};
-use crate::publish::parts::kubernetes;
+use crate::publish::parts::kubernetes::{IDLE, WHOLE_LOAD};
 use crate::publish::results::Metric::{
     self, AnonymousMemory, BareRoundTrip, BareSync, BareTcp, CpuPerCall, GeneratorCores, IdleCpu,
     LowerBound, OverLowerBound, P50, P99, PeakRss, Rate, ServerCores, Size, Time,
@@ -11,9 +11,11 @@ use crate::publish::results::{Results, Server};
 
 const CALLS: &[Metric] = &[Rate, P50, P99, CpuPerCall, AnonymousMemory, PeakRss, GeneratorCores];
 /// The title, part and columns of each table. Its rows are those that have the first column.
-const TABLES: [(&str, Part, &[Metric]); 9] = [
+const TABLES: [(&str, Part, &[Metric]); 11] = [
     ("Without TLS", Part::Plain, CALLS),
     ("With mutual TLS", Part::Tls, CALLS),
+    ("With 2 ms fsyncs", Part::SlowFsync, CALLS),
+    ("After 500,000 deleted keys", Part::Aged, CALLS),
     (
         "Put latency and its lower bound",
         Part::Plain,
@@ -31,7 +33,7 @@ const TABLES: [(&str, Part, &[Metric]); 9] = [
         &[ServerCores, AnonymousMemory, PeakRss, GeneratorCores],
     ),
     ("Backup", Part::Backup, &[Time, Size, BareTcp, GeneratorCores]),
-    ("Idle CPU usage", Part::Failover, &[IdleCpu]),
+    ("Idle CPU usage", Part::Kubernetes, &[IdleCpu]),
     ("Failover time", Part::Failover, &[Time]),
 ];
 
@@ -77,21 +79,23 @@ pub(super) fn short(results: &Results) -> String {
     let mut text = "| | etcd | detcd | detcd / etcd | Per-round range |\n".to_string();
     text += "|---|--:|--:|--:|--:|\n";
 
+    // Latency is quoted for one client, because under load it mostly reflects CPU contention.
     let puts = Workload::Put.title();
-    let title = "Puts per second, 1,000 clients";
-    text += &Cell::new(results, Part::Plain, puts, Rate).as_row(title);
-
-    // Under more load, a latency mostly shows how long the members wait for the shared cores.
-    for metric in [P50, P99] {
-        let title = format!("Single-client put latency, {}", metric.title());
-        text +=
-            &Cell::new(results, Part::Plain, Workload::SinglePut.title(), metric).as_row(&title);
-    }
-
-    for metric in [ServerCores, AnonymousMemory, PeakRss] {
-        let title = format!("Kubernetes-like workload, {}", metric.title());
-        text +=
-            &Cell::new(results, Part::Kubernetes, kubernetes::WHOLE_LOAD, metric).as_row(&title);
+    let single = Workload::SinglePut.title();
+    let rows = [
+        ("Puts per second, 1,000 clients", Part::Plain, puts, Rate),
+        ("Puts per second with 2 ms fsyncs", Part::SlowFsync, puts, Rate),
+        ("Puts per second on an aged store", Part::Aged, puts, Rate),
+        ("Single-client put latency, p50 ms", Part::Plain, single, P50),
+        ("Single-client put latency, p99 ms", Part::Plain, single, P99),
+        ("Single-client put latency with 2 ms fsyncs, p50 ms", Part::SlowFsync, single, P50),
+        ("Kubernetes-like workload, server cores", Part::Kubernetes, WHOLE_LOAD, ServerCores),
+        ("Kubernetes-like workload, anonymous MiB", Part::Kubernetes, WHOLE_LOAD, AnonymousMemory),
+        ("Kubernetes-like workload, peak RSS MiB", Part::Kubernetes, WHOLE_LOAD, PeakRss),
+        ("Idle CPU after that workload, millicores", Part::Kubernetes, IDLE, IdleCpu),
+    ];
+    for (title, part, row, metric) in rows {
+        text += &Cell::new(results, part, row, metric).as_row(title);
     }
 
     for row in results.rows(Part::Backup, Time) {

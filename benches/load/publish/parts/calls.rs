@@ -21,8 +21,10 @@ pub(super) const KEYS_PER_TXN: u64 = 5;
 pub(super) const VALUE_BYTES: usize = 256;
 pub(super) const CONNECTIONS: usize = 100;
 const CLIENTS: u64 = 1000;
-pub(crate) const DURATION: Duration = Duration::from_millis(2500);
-const WARM_UP: Duration = Duration::from_millis(500);
+pub(crate) const DURATION: Duration = Duration::from_secs(10);
+const WARM_UP: Duration = Duration::from_secs(1);
+/// Each round of aging creates, deletes and compacts as many keys as the store holds.
+const AGING_ROUNDS: u64 = 10;
 
 /// Preloads the cluster and runs the workloads sequentially.
 pub(crate) async fn measure(
@@ -32,20 +34,33 @@ pub(crate) async fn measure(
 ) -> Result<()> {
     requests::fill(cluster, KEYS, VALUE_BYTES, KEYS_PER_TXN).await?;
 
-    let is_plain = recorder.part == Part::Plain;
-    for &workload in Workload::value_variants() {
-        if workload == Workload::LeaseGrant && !is_plain {
-            continue;
+    let part = recorder.part;
+    if part == Part::Aged {
+        let leader = connect_leader_first(cluster, 1).await?;
+        for round in 0..AGING_ROUNDS {
+            requests::churn_keys(&leader[0], round, KEYS).await?;
         }
+    }
 
+    for &workload in workloads(part) {
         let mut figures =
             closed_loop(cluster, workload, options).await.context(workload.title())?;
-        if workload == Workload::SinglePut && is_plain {
+        if workload == Workload::SinglePut && part == Part::Plain {
             lower_bound::add(&mut figures, cluster)?;
         }
         recorder.add(workload.title(), figures);
     }
     Ok(())
+}
+
+/// The workloads of a part. The variations of `Plain` repeat only the most affected ones.
+fn workloads(part: Part) -> &'static [Workload] {
+    match part {
+        Part::Tls => &[Workload::Linearizable, Workload::SinglePut, Workload::Put],
+        Part::SlowFsync => &[Workload::SinglePut, Workload::Put],
+        Part::Aged => &[Workload::Linearizable, Workload::Put],
+        _ => Workload::value_variants(),
+    }
 }
 
 async fn closed_loop(

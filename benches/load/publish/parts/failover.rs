@@ -1,10 +1,9 @@
-//! Measures idle CPU usage, and write downtime after a leader failure.
+//! Measures write downtime after a leader failure.
 
 use super::calls::{KEYS, KEYS_PER_TXN, VALUE_BYTES};
 use crate::client::{connect_all, find_leader, kv, requests};
-use crate::publish::options::PublishOptions;
 use crate::publish::results::{Metric, Recorder};
-use crate::report::{exact_cpu_time, millis};
+use crate::report::millis;
 use anyhow::{Result, bail};
 use bytes::Bytes;
 use harness::Cluster;
@@ -15,7 +14,6 @@ use tonic::transport::Channel;
 /// Wait one election timeout after startup, when members still have pending work and elections
 /// behave differently.
 const AFTER_START: Duration = Duration::from_secs(1);
-const IDLE_DURATION: Duration = Duration::from_secs(4);
 /// Each of the other members gets a put this often.
 const PUT_INTERVAL: Duration = Duration::from_millis(10);
 /// How long an election or a restart may take.
@@ -30,19 +28,10 @@ enum Loss {
     Frozen,
 }
 
-/// Preloads the cluster, measures it while idle, then injects each kind of leader failure.
-pub(crate) async fn measure(
-    cluster: &mut Cluster,
-    options: &PublishOptions,
-    recorder: &mut Recorder<'_>,
-) -> Result<()> {
+/// Preloads the cluster, then injects each kind of leader failure.
+pub(crate) async fn measure(cluster: &mut Cluster, recorder: &mut Recorder<'_>) -> Result<()> {
     requests::fill(cluster, KEYS, VALUE_BYTES, KEYS_PER_TXN).await?;
     tokio::time::sleep(AFTER_START).await;
-
-    let idle = options.scaled(IDLE_DURATION);
-    let cpu_ms = millis(exact_cpu_time(&cluster.pids(), idle).await?);
-    recorder
-        .add("50,000 keys, no clients", [(Metric::IdleCpu, cpu_ms / idle.as_secs_f64())].into());
 
     let leader = find_leader(cluster).await?;
     let pause = lose_leader(cluster, leader, Loss::Killed).await?;

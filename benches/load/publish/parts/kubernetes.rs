@@ -4,8 +4,8 @@
 use super::meter;
 use crate::client::{Stamps, connect_leader_first, key, kv, requests, schedule};
 use crate::publish::options::PublishOptions;
-use crate::publish::results::Recorder;
-use crate::report::Sample;
+use crate::publish::results::{Metric, Recorder};
+use crate::report::{CpuTimes, Sample};
 use anyhow::{Context, Result, ensure};
 use detcd_proto::etcdserverpb as pb;
 use futures::future::try_join_all;
@@ -20,6 +20,10 @@ use tonic::transport::Channel;
 pub(crate) const DURATION: Duration = Duration::from_secs(24);
 /// The row with the CPU time and the memory.
 pub(crate) const WHOLE_LOAD: &str = "Total";
+/// The row with the CPU usage after the clients have disconnected.
+pub(crate) const IDLE: &str = "After the Kubernetes workload";
+/// A full minute includes periodic work, such as the start of a scrub.
+pub(crate) const IDLE_DURATION: Duration = Duration::from_secs(60);
 const WARM_UP: Duration = Duration::from_secs(2);
 const OBJECTS: u64 = 50_000;
 const OBJECT_BYTES: usize = 4096;
@@ -31,7 +35,7 @@ const COMPACTIONS: u32 = 2;
 const STRIDE: u64 = 7919;
 const EVENT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Fills the cluster, and records the latencies and the cost of the load.
+/// Fills the cluster, and records the load's latencies and cost, followed by idle CPU usage.
 pub(crate) async fn measure(
     cluster: &Cluster,
     options: &PublishOptions,
@@ -61,6 +65,12 @@ pub(crate) async fn measure(
         recorder.add(row, meter::percentiles(&sample));
     }
     recorder.add(WHOLE_LOAD, figures);
+
+    drop((watches, load));
+    let before = CpuTimes::read(&cluster.pids());
+    tokio::time::sleep(options.scaled(IDLE_DURATION)).await;
+    let cores = CpuTimes::read(&cluster.pids()).since(&before);
+    recorder.add(IDLE, [(Metric::IdleCpu, cores.servers * 1000.0)].into());
     Ok(())
 }
 
