@@ -32,6 +32,7 @@ pub(super) fn start(binary: &Path, count: usize) -> io::Result<Cluster> {
 
 /// Makes fsyncs block until they are resumed through the returned listener.
 fn install_filter() -> io::Result<OwnedFd> {
+    // `k` is the operand, and `jt` is the number of instructions to skip if a comparison is true.
     let instruction = |code: u32, k, jt| libc::sock_filter { code: code as u16, k, jt, jf: 0 };
     let mut filter = [
         // Load the system call number, and jump to the last instruction if it matches.

@@ -86,6 +86,7 @@ pub(super) fn short(results: &Results) -> String {
         ("Puts per second, 1,000 clients", Part::Plain, puts, Rate),
         ("Puts per second with 2 ms fsyncs", Part::SlowFsync, puts, Rate),
         ("Puts per second on an aged store", Part::Aged, puts, Rate),
+        ("Anonymous MiB at peak put throughput", Part::Plain, puts, AnonymousMemory),
         ("Single-client put latency, p50 ms", Part::Plain, single, P50),
         ("Single-client put latency, p99 ms", Part::Plain, single, P99),
         ("Single-client put latency with 2 ms fsyncs, p50 ms", Part::SlowFsync, single, P50),

@@ -23,7 +23,7 @@ const RATES: [u64; 17] = [
 const KEYS_PER_TXN: u64 = 100;
 const WARM_UP_RATE: u64 = 500;
 pub(crate) const DURATION: Duration = Duration::from_secs(2);
-/// A server is saturated if its throughput falls below this percentage of the offered rate.
+/// A server is saturated if it completes less than this percentage of a step's puts, even late.
 const ACHIEVED_PERCENT_MIN: f64 = 95.0;
 
 /// Fills the cluster, and records a row for each offered rate.

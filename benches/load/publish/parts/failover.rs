@@ -53,15 +53,19 @@ async fn lose_leader(cluster: &mut Cluster, leader: usize, loss: Loss) -> Result
     followers.remove(leader);
     let channels = connect_all(&followers, followers.len()).await?;
 
+    // `kill` waits for the process to exit, which is part of the downtime.
+    let begin = Instant::now();
     match loss {
         Loss::Killed => cluster.kill(leader)?,
         Loss::Frozen => cluster.freeze(leader)?,
     }
-    time_until_put_succeeds(&channels).await
+    Ok(first_successful_put(&channels).await? - begin)
 }
 
+/// Returns the time at which a put first succeeds.
+///
 /// Sends puts concurrently, because one forwarded to the failed leader can hang.
-async fn time_until_put_succeeds(channels: &[Channel]) -> Result<Duration> {
+async fn first_successful_put(channels: &[Channel]) -> Result<Instant> {
     let begin = Instant::now();
     let (sender, mut successes) = mpsc::channel(1);
     let mut number = 0;
@@ -73,7 +77,7 @@ async fn time_until_put_succeeds(channels: &[Channel]) -> Result<Duration> {
         }
 
         if let Ok(Some(end)) = tokio::time::timeout(PUT_INTERVAL, successes.recv()).await {
-            return Ok(end - begin);
+            return Ok(end);
         }
     }
     bail!("no put has succeeded within {TIMEOUT:?}")
