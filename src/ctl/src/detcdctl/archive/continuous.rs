@@ -124,13 +124,12 @@ async fn run_archiver(
     }
 
     let verifier = Verifier { target, scratch_dir: &scratch_dir, archiver: &archiver, reporter };
+    let verification = verifier.run(flags.verify_every, &monitoring);
     tokio::select! {
         biased;
         result = stop_on_signal(&archiver) => result?,
         result = archiver.run() => result?,
-        failure = verifier.run(flags.verify_every, &monitoring), if !flags.verify_every.is_zero() => {
-            return Err(failure);
-        }
+        failure = verification, if !flags.verify_every.is_zero() => return Err(failure),
     }
 
     let status = archiver.status();
