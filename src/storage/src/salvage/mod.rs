@@ -104,16 +104,8 @@ impl Salvage {
         let wal_dir = dir.wal_dir();
         let vote = votes.get().filter(|vote| vote.metadata == metadata);
 
-        let mut log = Log::after(checkpoint.as_ref());
-        let mut readable = ReadableLog::after(checkpoint.as_ref());
-        let add = |part: Part| {
-            readable.add(part.clone());
-            log.add(part);
-        };
-        let Scanned { damage: gaps, end } = Scan::run(disk, &wal_dir, names, metadata, add).await?;
-
-        // Entries after a gap are not kept, but they may show that a newer release wrote the WAL.
-        dir.check_supported(&readable.entries)?;
+        let (mut log, Scanned { damage: gaps, end }) =
+            scan_wal(dir, names, metadata, checkpoint.as_ref()).await?;
         damage.extend(gaps);
         replaced.extend(names.iter().map(|name| wal_dir.join(name.file_name())));
         let mut loss = log.loss();
@@ -251,6 +243,26 @@ impl Salvage {
         }
         Ok(())
     }
+}
+
+/// Collects the contiguous entries after `checkpoint`. Fails if the WAL requires another version.
+async fn scan_wal(
+    dir: &DataDir,
+    names: &[SegmentName],
+    metadata: WalMetadata,
+    checkpoint: Option<&Manifest>,
+) -> Result<(Log, Scanned), StorageError> {
+    let mut log = Log::after(checkpoint);
+    let mut readable = ReadableLog::after(checkpoint);
+    let add = |part: Part| {
+        readable.add(part.clone());
+        log.add(part);
+    };
+    let scanned = Scan::run(&**dir.disk(), &dir.wal_dir(), names, metadata, add).await?;
+
+    // Entries after a gap are not kept, but they may show that a newer release wrote the WAL.
+    dir.check_supported(&readable.entries)?;
+    Ok((log, scanned))
 }
 
 /// Durably renames files to `*.damaged`, skipping any with a corrupt inode, which can't be renamed.
