@@ -59,10 +59,28 @@ pub fn yield_now() -> impl Future<Output = ()> {
 pub fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = T> {
-    let running = tokio::task::spawn_blocking(work);
+    let running = tokio::task::spawn_blocking(|| {
+        let output = work();
+        trim_thread_heap();
+        output
+    });
+
     let preemption = preemption_point();
     async {
         preemption.await;
         running.await.expect("blocking task should not panic")
+    }
+}
+
+/// Makes the memory that was freed in this thread's heap available to other threads.
+///
+/// mimalloc does this only after thousands of allocations, so a mostly idle pool thread would
+/// retain several MiB. One disk stall can add a hundred such threads, and they rarely exit because
+/// the pool wakes them in turn.
+fn trim_thread_heap() {
+    #[cfg(not(madsim))]
+    // SAFETY: `mi_collect` may be called at any time and from any thread.
+    unsafe {
+        libmimalloc_sys::mi_collect(false);
     }
 }
