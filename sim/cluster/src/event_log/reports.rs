@@ -478,6 +478,10 @@ impl SharedEventLog {
         if let Event::Recovering { is_over, .. } = event {
             self.lock().members[member].is_recovering = !is_over;
         }
+        if let Event::FileRepaired { file } = event {
+            self.lock().repaired_files.push((member, *file));
+        }
+
         self.reach(match event {
             Event::FellBack => "fell back",
             Event::LogRepaired => "log replaced",

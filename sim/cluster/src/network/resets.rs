@@ -10,6 +10,7 @@ use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::peer_server::Peer;
 use detcd_proto::raftpb::raft_message::Payload;
 use detcd_server::{BatchReader, Internals, PeerService, Server};
+use detcd_storage::data_file;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
@@ -167,11 +168,19 @@ impl ResettablePeer {
     /// If a member refuses to send a snapshot because its files are corrupt, checks that it has
     /// also reported the corruption for repair.
     fn check_refusal(&self, status: &Status) {
+        if status.code() != Code::DataLoss {
+            return;
+        }
+
         let corruption = &self.internals.files.corruption;
-        let is_known = corruption.files() > 0 || corruption.wants_checkpoint();
-        if status.code() == Code::DataLoss
-            && let Err(violation) = containment::told(self.event_log.now(), self.member, is_known)
-        {
+        let is_pending = corruption.files() > 0 || corruption.wants_checkpoint();
+        // The repair may finish while the member is still trying to open its older checkpoint.
+        let is_repaired = self.event_log.lock().repaired_files.iter().any(|&(member, file)| {
+            member == self.member && status.message().contains(&data_file::file_name(file))
+        });
+
+        let is_known = is_pending || is_repaired;
+        if let Err(violation) = containment::told(self.event_log.now(), self.member, is_known) {
             self.event_log.violated(violation);
         }
     }
