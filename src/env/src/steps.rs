@@ -78,9 +78,6 @@ pub fn spawn_blocking<T: Send + 'static>(
 /// retain several MiB. One disk stall can add a hundred such threads, and they rarely exit because
 /// the pool wakes them in turn.
 fn trim_thread_heap() {
-    #[cfg(not(madsim))]
     // SAFETY: `mi_collect` may be called at any time and from any thread.
-    unsafe {
-        libmimalloc_sys::mi_collect(false);
-    }
+    unsafe { libmimalloc_sys::mi_collect(false) };
 }
