@@ -65,7 +65,7 @@ pub fn persisted(at: Nanos, member: usize, revision: i64) -> Violation {
 ///
 /// # Errors
 /// Returns a `CorruptionContained` violation if `is_known` is false.
-pub fn told(at: Nanos, member: usize, is_known: bool) -> Result<(), Violation> {
+pub fn check_reported(at: Nanos, member: usize, is_known: bool) -> Result<(), Violation> {
     if is_known {
         return Ok(());
     }
@@ -88,8 +88,8 @@ mod tests {
 
     #[test]
     fn unrepaired_corruption_is_detected() {
-        told(5, 1, true).unwrap();
-        let broken = told(5, 1, false).expect_err("nobody knows of it");
+        check_reported(5, 1, true).unwrap();
+        let broken = check_reported(5, 1, false).expect_err("nobody knows of it");
         assert_eq!(broken.guarantee, Guarantee::CorruptionContained);
     }
 

@@ -166,23 +166,25 @@ impl ResettablePeer {
     }
 
     /// If a member refuses to send a snapshot because its files are corrupt, checks that it has
-    /// also reported the corruption for repair.
-    fn check_refusal(&self, status: &Status) {
+    /// also reported the corruption for repair. `earlier_repairs` is the number of repairs that had
+    /// finished in the cluster when the request began.
+    fn check_refusal(&self, status: &Status, earlier_repairs: usize) {
         if status.code() != Code::DataLoss {
             return;
         }
 
         let corruption = &self.internals.files.corruption;
         let is_pending = corruption.files() > 0 || corruption.wants_checkpoint();
+
         // The repair may finish while the member is still trying to open its older checkpoint.
-        let is_repaired = self.event_log.lock().repaired_files.iter().any(|&(member, file)| {
+        let repairs = self.event_log.lock().repaired_files[earlier_repairs..].to_vec();
+        let is_repaired = repairs.iter().any(|&(member, file)| {
             member == self.member && status.message().contains(&data_file::file_name(file))
         });
 
         let is_known = is_pending || is_repaired;
-        if let Err(violation) = containment::told(self.event_log.now(), self.member, is_known) {
-            self.event_log.violated(violation);
-        }
+        let now = self.event_log.now();
+        self.event_log.check(containment::check_reported(now, self.member, is_known));
     }
 
     /// Makes a snapshot transfer stall or fail partway.
@@ -307,10 +309,13 @@ impl Peer for ResettablePeer {
         &self,
         request: Request<pb::FetchSnapshotRequest>,
     ) -> RpcResult<Self::FetchSnapshotStream> {
-        let opened = self.serve(self.service.fetch_snapshot(request)).await;
-        let chunks = opened.inspect_err(|status| self.check_refusal(status))?.into_inner();
         let port = self.clone();
-        let chunks = chunks.inspect_err(move |status| port.check_refusal(status));
+        let earlier_repairs = self.event_log.lock().repaired_files.len();
+        let check_refusal = move |status: &Status| port.check_refusal(status, earlier_repairs);
+
+        let opened = self.serve(self.service.fetch_snapshot(request)).await;
+        let chunks = opened.inspect_err(&check_refusal)?.into_inner();
+        let chunks = chunks.inspect_err(check_refusal);
 
         // The transfer fails if the member's connections are reset while it runs.
         let event_log = self.event_log.clone();
