@@ -12,4 +12,4 @@ listen-peer-urls: http://localhost:2380
 #initial-advertise-peer-urls: http://10.0.0.1:2380
 #initial-cluster: m1=http://10.0.0.1:2380,m2=http://10.0.0.2:2380,m3=http://10.0.0.3:2380
 
-# `detcdutl example-config` prints all settings, and `detcdutl check-config --config-file FILE` checks a file.
+# `detcdutl example-config` prints all settings, and `detcdutl check --config-file FILE` checks a file.

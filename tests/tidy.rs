@@ -742,3 +742,11 @@ fn all_import_forms_are_parsed() {
     assert_eq!(branches("{a::b, c::{d, e}};"), [["a", "b"], ["c", "d"], ["c", "e"]]);
     assert_eq!(branches("a;"), [["a"]]);
 }
+
+/// If this file changes, even in a comment, dpkg interrupts the upgrade with a prompt for every
+/// operator who has edited their copy. Without a terminal, the upgrade fails.
+#[test]
+fn packaged_config_is_unchanged() {
+    let checksum = crc32c::crc32c(include_bytes!("../packaging/detcd.yaml"));
+    assert_eq!(checksum, 0x5065_e2c8, "packaging/detcd.yaml must not change between releases");
+}
