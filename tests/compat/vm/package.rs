@@ -161,6 +161,13 @@ fn restores_from_the_archive(guest: &Guest) -> Result<()> {
 }
 
 fn backs_up_by_the_timer(guest: &Guest) -> Result<()> {
+    // systemd counts an overdue timer's random delay from boot, so a clock jump cannot skip it.
+    guest.run(
+        "mkdir /etc/systemd/system/detcd-backup.timer.d; cd $_
+        printf '[Timer]\\nRandomizedDelaySec=0\\n' > no-delay.conf
+        systemctl daemon-reload",
+    )?;
+
     guest.run("date --set '+7 hours'")?;
     guest.wait_for("journalctl -u detcd-backup -o cat | grep -w checked")?;
 
