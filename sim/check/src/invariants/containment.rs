@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn unrepaired_corruption_is_detected() {
         check_reported(5, 1, true).unwrap();
-        let broken = check_reported(5, 1, false).expect_err("nobody knows of it");
+        let broken = check_reported(5, 1, false).expect_err("unreported corruption should fail");
         assert_eq!(broken.guarantee, Guarantee::CorruptionContained);
     }
 
