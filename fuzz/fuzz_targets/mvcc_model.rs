@@ -36,7 +36,7 @@ fn delete(store: &mut Store, model: &mut Model, range: Range<Bytes>) {
         DeleteRangeRequest { key: range.start, range_end: range.end, ..Default::default() };
     let expected = model.keys.delete(&request, model.keys.revision() + 1);
     let deletion = Transaction::deletion(request);
-    let (changes, _) = store.write_whole(deletion, &|_| false).unwrap();
+    let (changes, _) = store.write_to_completion(deletion, &|_| false).unwrap();
 
     assert_eq!(changes.len() as i64, expected.deleted, "deleted keys");
 }

@@ -127,7 +127,7 @@ impl World {
     fn delete(&mut self, key: Bytes, range_end: Bytes) {
         let request = DeleteRangeRequest { key, range_end, ..Default::default() };
         let deletion = Transaction::deletion(request);
-        let (changes, _) = self.store.write_whole(deletion, &|_| false).unwrap();
+        let (changes, _) = self.store.write_to_completion(deletion, &|_| false).unwrap();
         self.publish(changes);
     }
 

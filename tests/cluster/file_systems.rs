@@ -399,10 +399,10 @@ async fn interrupted_snapshot_transfer_leaves_no_stale_files() {
         cluster.spawn(0).unwrap();
 
         let runs = dir.join("member/runs");
-        let begun = std::time::Instant::now();
+        let started_at = std::time::Instant::now();
         while bytes_in(&runs) < 25 * MIB {
             assert!(
-                begun.elapsed() < 5 * LONG_TIMEOUT,
+                started_at.elapsed() < 5 * LONG_TIMEOUT,
                 "no snapshot arrived: {:?}",
                 cluster.log(0)
             );

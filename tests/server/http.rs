@@ -88,7 +88,7 @@ fn options() -> Options {
         observes_process: true,
         disk_monitor: None,
         flight: None,
-        waits_until: Default::default(),
+        ready_deadline: Default::default(),
     }
 }
 

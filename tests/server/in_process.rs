@@ -160,7 +160,7 @@ async fn slow_disk_read_does_not_block_other_tasks() {
 
     let range =
         RangeRequest { key: "key1".into(), range_end: "key2".into(), ..RangeRequest::default() };
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let (read, gap) = longest_gap(leader.kv.range(&caller, range)).await;
     let read = read.expect("slow disk should not cause errors");
     // The range holds `key1`, and `key10` to `key19`.
@@ -172,7 +172,7 @@ async fn slow_disk_read_does_not_block_other_tasks() {
     let swapped = format!("{:?}", swapped.expect("slow disk should not cause errors"));
     assert!(swapped.contains("succeeded: true") && swapped.contains("prev_kv: Some"), "{swapped}");
     assert!(gap < READ_DELAY / 4, "nothing else ran for {gap:?}");
-    assert!(begun.elapsed() >= 2 * READ_DELAY, "the disk was not slow");
+    assert!(started_at.elapsed() >= 2 * READ_DELAY, "the disk was not slow");
 
     // The leader kept sending heartbeats meanwhile.
     let view = leader.status.view();

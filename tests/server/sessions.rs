@@ -276,7 +276,7 @@ async fn locks_are_granted_in_order_and_canceled_waiters_are_dequeued() {
     };
 
     let first = member.run(lock(0)).await.unwrap().expect("lock should be free");
-    assert!(!first.waits);
+    assert!(!first.must_wait);
 
     let mut second = Box::pin(lock(1));
     let mut third = Box::pin(lock(2));

@@ -711,11 +711,11 @@ fn functions_fit_a_screen() {
             let lines = lines_of_code(&code[at..=at + end]);
 
             let is_shipped = at < source.shipped.len() && source.in_src().is_some();
-            let most = if is_shipped { FUNCTION_LINES_MAX } else { TEST_LINES_MAX };
-            if lines > most {
+            let lines_max = if is_shipped { FUNCTION_LINES_MAX } else { TEST_LINES_MAX };
+            if lines > lines_max {
                 let path = &source.path;
                 let line = source.line_of(at);
-                offences.push(format!("{path}:{line}: {lines} lines of code, of {most}"));
+                offences.push(format!("{path}:{line}: {lines} lines of code, of {lines_max}"));
             }
         }
     }

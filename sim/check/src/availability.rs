@@ -47,11 +47,11 @@ pub fn check(
         checker.check_changes(changes_max)?;
         checker.check_forwarded_writes()?;
 
-        for tenure in checker.tenures()? {
-            required_calls.extend(checker.check_calls(&tenure)?);
-            checker.check_expiry(&tenure)?;
+        for leader_period in checker.leader_periods()? {
+            required_calls.extend(checker.check_calls(&leader_period)?);
+            checker.check_expiry(&leader_period)?;
             for stream in &history.streams {
-                checker.check_stream(&tenure, stream)?;
+                checker.check_stream(&leader_period, stream)?;
             }
         }
     }
@@ -59,8 +59,8 @@ pub fn check(
     for call in &history.calls {
         let is_change = matches!(call.request, Request::MemberAdd(_) | Request::MemberRemove(_));
         if is_change && call.response().is_none() {
-            let why = "the membership change should have succeeded";
-            return Err(call.violation(Guarantee::DegradedAvailability, why));
+            let reason = "the membership change should have succeeded";
+            return Err(call.violation(Guarantee::DegradedAvailability, reason));
         }
     }
 
@@ -80,7 +80,7 @@ struct Checker<'a> {
 }
 
 /// A period with a stable leader and no change in progress.
-struct Tenure {
+struct LeaderPeriod {
     leader: usize,
     time: Range<Nanos>,
 }
@@ -108,7 +108,7 @@ impl Checker<'_> {
         for call in &self.history.calls {
             let must_succeed = matches!(call.request, Request::Put(_))
                 && self.period.is_viable
-                && time.contains(&call.context.called)
+                && time.contains(&call.context.called_at)
                 && self.condition.never_loses_writes_of(call.context.member);
             if must_succeed && call.response().is_none() {
                 return Err(
@@ -121,13 +121,13 @@ impl Checker<'_> {
 
     /// Returns the leaders after the cluster should have settled, checking that each is acceptable.
     /// There are two if the first performs its permitted transfer late.
-    fn tenures(&self) -> Result<Vec<Tenure>, Violation> {
+    fn leader_periods(&self) -> Result<Vec<LeaderPeriod>, Violation> {
         let settled = self.period.settled_ms * MILLISECOND;
         if settled >= self.end {
             return Ok(Vec::new());
         }
 
-        let first = self.good_leader(settled)?;
+        let first = self.acceptable_leader(settled)?;
         if !self.period.allows_transfer {
             if let Some((at, member)) = self.elections(settled..self.end).next() {
                 let text =
@@ -136,20 +136,20 @@ impl Checker<'_> {
             }
         } else if let Some((at, _)) = self.elections(settled..self.end + self.call_time).next() {
             // Exclude the transfer before the election, and one call's duration after it.
-            let mut tenures =
-                vec![Tenure { leader: first, time: settled..at - self.transfer_time }];
+            let mut leader_periods =
+                vec![LeaderPeriod { leader: first, time: settled..at - self.transfer_time }];
             if *at < self.end {
-                let leader = self.good_leader(self.end)?;
-                tenures.push(Tenure { leader, time: at + self.call_time..self.end });
+                let leader = self.acceptable_leader(self.end)?;
+                leader_periods.push(LeaderPeriod { leader, time: at + self.call_time..self.end });
             }
-            return Ok(tenures);
+            return Ok(leader_periods);
         }
-        Ok(vec![Tenure { leader: first, time: settled..self.end }])
+        Ok(vec![LeaderPeriod { leader: first, time: settled..self.end }])
     }
 
     /// Returns the last leader elected before `at`, checking that it is an acceptable leader for
     /// this period.
-    fn good_leader(&self, at: Nanos) -> Result<usize, Violation> {
+    fn acceptable_leader(&self, at: Nanos) -> Result<usize, Violation> {
         let leaders = &self.period.leaders;
         match self.elections(0..at).last() {
             Some((_, member)) if leaders.contains(member) => Ok(*member),
@@ -160,9 +160,9 @@ impl Checker<'_> {
         }
     }
 
-    /// Whether the entire time limit of a request sent at `called` falls within the tenure.
-    fn is_within(&self, tenure: &Tenure, called: Nanos) -> bool {
-        tenure.time.start <= called && called + self.call_time < tenure.time.end
+    /// Whether the entire time limit of a request sent at `called_at` falls within the period.
+    fn is_within(&self, leader_period: &LeaderPeriod, called_at: Nanos) -> bool {
+        leader_period.time.start <= called_at && called_at + self.call_time < leader_period.time.end
     }
 
     /// Whether requests to `member` must succeed in this period while `leader` leads.
@@ -185,12 +185,12 @@ impl Checker<'_> {
 
     /// Checks requests to members connected to the leader. Returns the indexes of those required to
     /// succeed.
-    fn check_calls(&self, tenure: &Tenure) -> Result<Vec<usize>, Violation> {
-        let leader = tenure.leader;
+    fn check_calls(&self, leader_period: &LeaderPeriod) -> Result<Vec<usize>, Violation> {
+        let leader = leader_period.leader;
         let mut required_calls = Vec::new();
         for (position, call) in self.history.calls.iter().enumerate() {
             let member = call.context.member;
-            let is_checked = self.is_within(tenure, call.context.called);
+            let is_checked = self.is_within(leader_period, call.context.called_at);
             if !is_checked || !self.condition.are_connected(leader, member) {
                 continue;
             }
@@ -202,8 +202,8 @@ impl Checker<'_> {
                 self.check_success(call)?;
                 required_calls.push(position);
             } else if !self.period.is_viable && call.error().is_some_and(has_no_effect) {
-                let why = "rejected although no healthier member exists";
-                return Err(call.violation(Guarantee::DegradedAvailability, why));
+                let reason = "rejected although no healthier member exists";
+                return Err(call.violation(Guarantee::DegradedAvailability, reason));
             }
         }
         Ok(required_calls)
@@ -214,7 +214,7 @@ impl Checker<'_> {
         let time = call.context.time();
         let could_renew = !self.has_waited_for_late_transfer(call.context.member);
 
-        let why = match call.response() {
+        let reason = match call.response() {
             None => "the request should have succeeded".to_string(),
             Some(Response::LeaseKeepAlive(renewal))
                 if renewal.ttl <= 0 && renewal.id != MISSING_LEASE && could_renew =>
@@ -226,11 +226,11 @@ impl Checker<'_> {
             }
             Some(_) => return Ok(()),
         };
-        Err(call.violation(Guarantee::DegradedAvailability, &why))
+        Err(call.violation(Guarantee::DegradedAvailability, &reason))
     }
 
     /// Checks that the abandoned lease expires under a stable leader, however slow its disk is.
-    fn check_expiry(&self, tenure: &Tenure) -> Result<(), Violation> {
+    fn check_expiry(&self, leader_period: &LeaderPeriod) -> Result<(), Violation> {
         for call in &self.history.calls {
             let Some(Response::LeaseGrant(grant)) = call.response() else { continue };
             if grant.id != ABANDONED_LEASE || !self.period.is_viable {
@@ -240,13 +240,14 @@ impl Checker<'_> {
             // A new leader restarts the TTL once it has applied its first entry, and extends it by
             // an election timeout. It then commits the expiry, perhaps after another one.
             let ttl = grant.ttl.unsigned_abs() * SECOND * 10 / 9;
-            let due = tenure.time.start.max(call.context.time().end) + ttl + 3 * self.call_time;
+            let due =
+                leader_period.time.start.max(call.context.time().end) + ttl + 3 * self.call_time;
             let has_expired = self.history.entries.values().any(|entry| {
                 let op = entry.request.as_ref().and_then(|request| request.op.as_ref());
                 entry.at <= due
                     && matches!(op, Some(Op::LeaseExpire(it)) if it.ids.contains(&grant.id))
             });
-            if due < tenure.time.end && !has_expired {
+            if due < leader_period.time.end && !has_expired {
                 return Err(call.violation(
                     Guarantee::DegradedAvailability,
                     "the lease did not expire in time",
@@ -258,15 +259,15 @@ impl Checker<'_> {
 
     /// Checks that a watch on all keys stays open and delivers each put's event in time, if its
     /// member is required to be available.
-    fn check_stream(&self, tenure: &Tenure, stream: &Stream) -> Result<(), Violation> {
+    fn check_stream(&self, leader_period: &LeaderPeriod, stream: &Stream) -> Result<(), Violation> {
         let member = stream.context.member;
         let open = stream.context.time();
-        if !self.must_serve(tenure.leader, member) {
+        if !self.must_serve(leader_period.leader, member) {
             return Ok(());
         }
 
         // The time in which the stream must not end with an error.
-        let mut kept = tenure.time.clone();
+        let mut kept = leader_period.time.clone();
         if self.period.keeps_streams {
             kept.start = self.period.begin_ms * MILLISECOND;
         }
@@ -284,11 +285,11 @@ impl Checker<'_> {
             let time = call.context.time();
             let due = time.end + self.call_time;
 
-            let is_watched = created < time.start && due < open.end.min(tenure.time.end);
-            let is_required = is_watched && self.is_within(tenure, time.start);
+            let is_watched = created < time.start && due < open.end.min(leader_period.time.end);
+            let is_required = is_watched && self.is_within(leader_period, time.start);
             if is_required && revision_seen(stream, due) < put.revision() {
-                let why = format!("the event did not reach the watcher on m{member} in time");
-                return Err(call.violation(Guarantee::DegradedAvailability, &why));
+                let reason = format!("the event did not reach the watcher on m{member} in time");
+                return Err(call.violation(Guarantee::DegradedAvailability, &reason));
             }
         }
         Ok(())

@@ -26,7 +26,7 @@ pub struct Examination {
 #[derive(Debug, Default)]
 pub struct Assessment {
     /// Each fault that had an effect, with its diagnosis, or `None` if it was missed.
-    pub named: Vec<(TrueCause, Option<CauseKind>)>,
+    pub diagnosed: Vec<(TrueCause, Option<CauseKind>)>,
     /// The number of faults that had no effect, or were hidden by another.
     pub without_effect: usize,
     /// False positives: diagnosed causes that were not injected.
@@ -37,23 +37,24 @@ pub struct Assessment {
 
 impl Assessment {
     pub fn is_correct(&self) -> bool {
-        self.false_positives.is_empty() && self.named.iter().all(|(_, named)| named.is_some())
+        self.false_positives.is_empty()
+            && self.diagnosed.iter().all(|(_, diagnosed)| diagnosed.is_some())
     }
 }
 
 /// Scores the diagnoses made during and after the faults.
-pub fn assess(outage: &Outage, examined: &Examination) -> [Assessment; 2] {
+pub fn assess(outage: &Outage, examination: &Examination) -> [Assessment; 2] {
     [0, 1].map(|index| {
-        let diagnosis = diagnose(&examined.observations[index]);
+        let diagnosis = diagnose(&examination.observations[index]);
         let at_ms = outage.examined_at_ms[index];
-        Comparison { faults: &outage.faults, examined, diagnosis, at_ms }.verdict()
+        Comparison { faults: &outage.faults, examination, diagnosis, at_ms }.verdict()
     })
 }
 
 /// Members are named `m0`, `m1` and so on, so the diagnosis gives them the plan's numbers.
 struct Comparison<'a> {
     faults: &'a [Injected],
-    examined: &'a Examination,
+    examination: &'a Examination,
     diagnosis: Diagnosis,
     at_ms: u64,
 }
@@ -63,7 +64,7 @@ impl Comparison<'_> {
         let mut verdict = Assessment::default();
         for fault in self.faults {
             if self.has_effect(fault) {
-                verdict.named.push((fault.cause, self.diagnosis_of(fault)));
+                verdict.diagnosed.push((fault.cause, self.diagnosis_of(fault)));
             } else {
                 verdict.without_effect += 1;
             }
@@ -98,8 +99,8 @@ impl Comparison<'_> {
 
     /// How many syncs a member's disk began between the first and last sample within `time_ms`.
     fn syncs(&self, member: usize, time_ms: Range<u64>) -> u64 {
-        let first = &self.examined.syncs[time_ms.start.div_ceil(SAMPLE_MS) as usize];
-        let last = &self.examined.syncs[(time_ms.end / SAMPLE_MS) as usize];
+        let first = &self.examination.syncs[time_ms.start.div_ceil(SAMPLE_MS) as usize];
+        let last = &self.examination.syncs[(time_ms.end / SAMPLE_MS) as usize];
         last[member] - first[member]
     }
 
@@ -107,7 +108,7 @@ impl Comparison<'_> {
     fn visible_links(&self, fault: &Injected) -> Vec<(usize, usize)> {
         let mut links = fault.links.clone();
         for other in self.faults.iter().filter(|other| other.member != fault.member) {
-            if fits(CauseKind::Unreachable { is_refused: false }, other.cause) {
+            if is_correct_diagnosis(CauseKind::Unreachable { is_refused: false }, other.cause) {
                 links.retain(|&(from, to)| from != other.member && to != other.member);
             } else if fault.cause.delays_all_links() {
                 links.retain(|link| !has_link(&other.links, *link));
@@ -122,7 +123,9 @@ impl Comparison<'_> {
         let is_open = fault.time_ms.contains(&self.at_ms);
         let mut missing_links = self.visible_links(fault);
         for cause in &self.diagnosis.causes {
-            if !fits(cause.kind, fault.cause) || self.diagnosis.is_open(cause) != is_open {
+            if !is_correct_diagnosis(cause.kind, fault.cause)
+                || self.diagnosis.is_open(cause) != is_open
+            {
                 continue;
             }
 
@@ -143,8 +146,11 @@ impl Comparison<'_> {
     /// Whether injected faults explain a diagnosed cause: its member or all of its links, and its
     /// time range.
     fn is_real(&self, cause: &Cause) -> bool {
-        let mut faults: Vec<&Injected> =
-            self.faults.iter().filter(|fault| fits(cause.kind, fault.cause)).collect();
+        let mut faults: Vec<&Injected> = self
+            .faults
+            .iter()
+            .filter(|fault| is_correct_diagnosis(cause.kind, fault.cause))
+            .collect();
         if cause.links.is_empty() {
             faults.retain(|fault| cause.members == [fault.member]);
         }
@@ -157,15 +163,15 @@ impl Comparison<'_> {
 
     /// The time range of a diagnosed cause, converted from wall-clock time to the run's time.
     fn time_ms(&self, cause: &Cause) -> Range<u64> {
-        let epoch = self.examined.epoch;
+        let epoch = self.examination.epoch;
         cause.from.saturating_sub(epoch) / 1_000..cause.to.saturating_sub(epoch) / 1_000
     }
 }
 
-/// Whether the diagnosis `named` correctly describes the injected fault `truth`.
-fn fits(named: CauseKind, truth: TrueCause) -> bool {
+/// Whether the diagnosis `diagnosed` correctly describes the injected fault `truth`.
+fn is_correct_diagnosis(diagnosed: CauseKind, truth: TrueCause) -> bool {
     use TrueCause::*;
-    let causes: &[TrueCause] = match named {
+    let causes: &[TrueCause] = match diagnosed {
         CauseKind::Down => &[Killed, PowerCut],
         CauseKind::Paused => &[Paused],
         CauseKind::Unreachable { .. } => &[Killed, PowerCut, Paused, Isolated],
@@ -199,7 +205,7 @@ mod tests {
             links: vec![],
             time_ms: 5_000..10_000,
         }];
-        let examined = Examination { observations: Default::default(), syncs: vec![], epoch: 0 };
+        let examination = Examination { observations: Default::default(), syncs: vec![], epoch: 0 };
         let cause = Cause {
             kind,
             members: vec![member],
@@ -211,7 +217,7 @@ mod tests {
         let mut diagnosis =
             Diagnosis { causes: vec![cause], end: 20_000_000, ..Default::default() };
         diagnosis.member_list.names = vec!["m0".into(), "m1".into()];
-        Comparison { faults: &faults, examined: &examined, diagnosis, at_ms: 20_000 }
+        Comparison { faults: &faults, examination: &examination, diagnosis, at_ms: 20_000 }
             .verdict()
             .is_correct()
     }

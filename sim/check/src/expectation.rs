@@ -80,8 +80,8 @@ mod tests {
         let call = |error: &&str| Call {
             client: "client 0".into(),
             member: 0,
-            called: 10 * SECOND,
-            returned: (10 + outage_secs) * SECOND,
+            called_at: 10 * SECOND,
+            returned_at: (10 + outage_secs) * SECOND,
             outcome: CallOutcome::Failed,
             error: Some(error.to_string()),
             is_write: true,

@@ -377,7 +377,7 @@ fn print_trace(incident: &Incident, options: &TraceOptions) -> Result<()> {
     Ok(outcome.check()?)
 }
 
-/// Runs a plan, prints its story, and writes its timeline to `page`.
+/// Runs a plan, prints its description, and writes its timeline to `page`.
 fn replay(incident: &Incident, page: Option<&str>, options: &TraceOptions) -> Result<()> {
     let outcome = run::run(&incident.plan, true);
     if !incident.plan.lists_faults() {
@@ -387,9 +387,9 @@ fn replay(incident: &Incident, page: Option<&str>, options: &TraceOptions) -> Re
         );
         println!("{}", verdict(&outcome));
     } else {
-        let (story, page) = incident.render(&outcome, page, options)?;
-        print!("{story}");
-        // The story already describes a violation.
+        let (description, page) = incident.render(&outcome, page, options)?;
+        print!("{description}");
+        // The description already describes a violation.
         if outcome.violation.is_none() {
             println!("{}", verdict(&outcome));
         }
@@ -496,7 +496,7 @@ fn run_fixed_tests(plans: Plans, jobs: usize) -> Result<()> {
     trace_checks::check_details()?;
 
     incident::replay_all(Path::new(INCIDENTS), jobs)?;
-    incident::check_no_leader_stories(Path::new(INCIDENTS))?;
+    incident::check_no_leader_incidents(Path::new(INCIDENTS))?;
     what_if::check_five_members()?;
     what_if::check_total_partition()?;
     known_outages::check()?;

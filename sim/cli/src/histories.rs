@@ -64,7 +64,7 @@ fn falsify(mut history: History, seed: u64) -> Option<History> {
 /// A response that would be stale for `read`: that of an earlier read with the same request, if a
 /// put with a higher revision was acknowledged before `read` began.
 fn stale_response<'a>(calls: &'a [Call], read: &Call) -> Option<&'a Response> {
-    let earlier = calls.iter().filter(|call| call.context.time().end < read.context.called);
+    let earlier = calls.iter().filter(|call| call.context.time().end < read.context.called_at);
     let old =
         earlier.clone().filter(|call| call.request == read.request).find_map(Call::response)?;
     if !matches!(old, Response::Range(_)) {
@@ -109,8 +109,8 @@ fn operation(call: &Call) -> Option<Value> {
         response.map(|response| json!({ "revision": revision, "answer": answer(&response) }));
     Some(json!({
         "client": call.context.client,
-        "called": call.context.called,
-        "returned": call.context.returned,
+        "called": call.context.called_at,
+        "returned": call.context.returned_at,
         "request": request(&op),
         "reply": reply,
     }))

@@ -58,11 +58,11 @@ pub(crate) const FAILURES: &str = "target/failures";
 /// Time limit for shrinking a failing plan.
 const SHRINK_MAX: Duration = Duration::from_secs(120);
 
-/// A plan, with the description (its story) from the top of its file.
+/// A plan, with the description from the top of its file.
 pub(crate) struct Incident {
     /// The name of its page.
     pub(crate) name: String,
-    story: Option<Story>,
+    description: Option<Description>,
     /// The real member names, when replaying a recorded outage.
     names: Vec<String>,
     /// The plan to replay.
@@ -70,7 +70,7 @@ pub(crate) struct Incident {
 }
 
 /// The comment at the top of a plan file.
-struct Story {
+struct Description {
     /// The first sentence.
     title: String,
     /// The other sentences, as one line.
@@ -116,9 +116,9 @@ pub(crate) struct PlanPasses {
 }
 
 impl Incident {
-    /// The plan of a seed, without a story.
+    /// The plan of a seed, without a description.
     pub(crate) fn of_seed(plan: Plan) -> Incident {
-        Incident { name: format!("seed-{}", plan.seed), story: None, names: Vec::new(), plan }
+        Incident { name: format!("seed-{}", plan.seed), description: None, names: Vec::new(), plan }
     }
 
     /// Reads an incident by its path or by its name.
@@ -144,17 +144,17 @@ impl Incident {
         let names = names.and_then(|names| serde_json::from_str(names).ok()).unwrap_or_default();
 
         let stem = path.file_stem().map_or("incident".into(), |stem| stem.to_string_lossy());
-        Ok(Incident { name: stem.into_owned(), story: parse_story(text), names, plan })
+        Ok(Incident { name: stem.into_owned(), description: parse_description(text), names, plan })
     }
 
     /// Whether the manual uses this incident, as opposed to it being only a regression test.
     #[cfg(test)]
-    pub(crate) fn is_story(&self) -> bool {
+    pub(crate) fn is_documented(&self) -> bool {
         !matches!(Group::of(self), Group::Recorded | Group::Found)
     }
 
     /// Writes the timeline of a run to `page`, by default under `target/timelines`, and returns its
-    /// story and that path. Fails if the run kept no trace, or the file can't be written.
+    /// description and that path. Fails if the run kept no trace, or the file can't be written.
     pub(crate) fn render(
         &self,
         outcome: &Outcome,
@@ -170,10 +170,10 @@ impl Incident {
         };
 
         recorded::rename(&mut record, &self.names);
-        if let Some(story) = &self.story {
-            record.title.clone_from(&story.title);
+        if let Some(description) = &self.description {
+            record.title.clone_from(&description.title);
             record.facts.push(("seed".into(), self.plan.seed.to_string()));
-            record.facts.push(("story".into(), story.body.clone()));
+            record.facts.push(("story".into(), description.body.clone()));
         }
         let mut timeline = build_timeline(&record);
         options.annotate(&mut timeline, outcome);
@@ -208,11 +208,11 @@ pub(crate) fn replay_all(dir: &Path, jobs: usize) -> Result<()> {
         let mut failures = Vec::new();
         while let Some(incident) = queue.pop() {
             let outcome = run::run(&incident.plan, false);
-            let Err(why) = outcome.check() else { continue };
+            let Err(reason) = outcome.check() else { continue };
 
             let path = dir.join(&incident.name);
             failures
-                .push(format!("FAILED {why}\n  reproduce: cargo sim replay {}", path.display()));
+                .push(format!("FAILED {reason}\n  reproduce: cargo sim replay {}", path.display()));
         }
         failures
     });
@@ -228,7 +228,7 @@ pub(crate) fn replay_all(dir: &Path, jobs: usize) -> Result<()> {
 /// Checks that each `no-leader-*` incident still shows what its description says: exactly one
 /// outage, of a second or more, and no failed call before the first fault. After a change to the
 /// server another member may lead, and the same faults may then miss the leader.
-pub(crate) fn check_no_leader_stories(dir: &Path) -> Result<()> {
+pub(crate) fn check_no_leader_incidents(dir: &Path) -> Result<()> {
     for incident in read_all(dir)? {
         if Group::of(&incident) != Group::NoLeader {
             continue;
@@ -255,7 +255,7 @@ pub(crate) fn check_no_leader_stories(dir: &Path) -> Result<()> {
 
         let first_fault =
             incident.plan.actions.first().map_or(0, |action| action.at_ms * MILLISECOND);
-        let mut early_calls = record.calls.iter().filter(|call| call.returned < first_fault);
+        let mut early_calls = record.calls.iter().filter(|call| call.returned_at < first_fault);
         if let Some(call) = early_calls.find(|call| call.outcome == CallOutcome::Failed) {
             bail!("in {name}, a request failed before any fault: {}", call.description);
         }
@@ -264,8 +264,8 @@ pub(crate) fn check_no_leader_stories(dir: &Path) -> Result<()> {
 }
 
 /// Lists the incidents of a directory with their titles: first the guide's three causes of "no
-/// leader", then its other stories, the recorded outages, and the numbered plans that the simulator
-/// has found.
+/// leader", then its other documented incidents, the recorded outages, and the numbered plans that
+/// the simulator has found.
 pub(crate) fn list(dir: &Path) -> Result<String> {
     let mut incidents = if dir.is_dir() {
         read_all(dir)?
@@ -278,8 +278,8 @@ pub(crate) fn list(dir: &Path) -> Result<String> {
     let mut text = String::new();
     for group in incidents.chunk_by(|one, next| Group::of(one) == Group::of(next)) {
         text += &format!("{}:\n", Group::of(&group[0]).heading());
-        for Incident { name, story, .. } in group {
-            let title = story.as_ref().map_or("", |story| &story.title);
+        for Incident { name, description, .. } in group {
+            let title = description.as_ref().map_or("", |description| &description.title);
             text += &format!("  {name:width$}  {title}\n");
         }
         text += "\n";
@@ -298,7 +298,7 @@ pub(crate) fn program() -> &'static str {
 enum Group {
     NoLeader,
     KnownOutage,
-    OtherStory,
+    OtherDocumented,
     Recorded,
     Found,
 }
@@ -315,7 +315,7 @@ impl Group {
         } else if name.starts_with(|first: char| first.is_ascii_digit()) {
             Group::Found
         } else {
-            Group::OtherStory
+            Group::OtherDocumented
         }
     }
 
@@ -323,7 +323,7 @@ impl Group {
         match self {
             Group::NoLeader => "The three causes of \"no leader\"",
             Group::KnownOutage => "Publicly reported outages",
-            Group::OtherStory => "Corruption and space exhaustion",
+            Group::OtherDocumented => "Corruption and space exhaustion",
             Group::Recorded => "Recorded outages",
             Group::Found => "Fixed bugs found by the simulator",
         }
@@ -357,11 +357,15 @@ pub(crate) fn save_failure(plan: &Plan, violation: &Violation) -> Result<String>
     let path = Path::new(FAILURES).join(format!("{name}.toml"));
     files::write(&path, text)?;
 
-    let incident =
-        Incident { name, story: Some(Story { title, body }), names: Vec::new(), plan: shrunk };
+    let incident = Incident {
+        name,
+        description: Some(Description { title, body }),
+        names: Vec::new(),
+        plan: shrunk,
+    };
     let page = match incident.render(&outcome, None, &TraceOptions::default()) {
         Ok((_, page)) => format!("  timeline: {}", page.display()),
-        Err(why) => format!("  no timeline: {why}"),
+        Err(reason) => format!("  no timeline: {reason}"),
     };
 
     let Plan { actions, workload, options, .. } = &incident.plan;
@@ -413,7 +417,7 @@ fn find(name: &str) -> Option<PathBuf> {
 }
 
 /// Reads the comment at the top of a plan file, if it has one.
-fn parse_story(text: &str) -> Option<Story> {
+fn parse_description(text: &str) -> Option<Description> {
     let lines = text.lines().map_while(|line| line.strip_prefix('#'));
     let comment = lines.map(str::trim).collect::<Vec<_>>().join(" ");
 
@@ -421,7 +425,7 @@ fn parse_story(text: &str) -> Option<Story> {
     if title.is_empty() {
         return None;
     }
-    Some(Story { title: title.to_string(), body: body.trim().to_string() })
+    Some(Description { title: title.to_string(), body: body.trim().to_string() })
 }
 
 #[cfg(test)]
@@ -448,7 +452,7 @@ mod tests {
         let listed = list(Path::new("no source tree")).unwrap();
         for incident in read_all(&incidents()).unwrap() {
             let is_listed = listed.contains(&format!("\n  {} ", incident.name));
-            assert_eq!(is_listed, incident.is_story(), "{}", incident.name);
+            assert_eq!(is_listed, incident.is_documented(), "{}", incident.name);
         }
     }
 
@@ -456,13 +460,13 @@ mod tests {
     fn recorded_outage_is_not_a_story_whatever_its_name() {
         for name in ["outage.toml", "no-leader-again.toml", "known-outage.toml"] {
             let incident = Incident::parse(Path::new(name), "expect.error = 'x'").unwrap();
-            assert!(!incident.is_story(), "{name}");
+            assert!(!incident.is_documented(), "{name}");
         }
     }
 
     #[test]
     fn a_story_has_no_checks_that_would_disturb_the_healed_cluster() {
-        let stories = read_all(&incidents()).unwrap().into_iter().filter(Incident::is_story);
+        let stories = read_all(&incidents()).unwrap().into_iter().filter(Incident::is_documented);
         for Incident { name, plan, .. } in stories {
             assert!(plan.checks.is_empty() && plan.disaster.is_none(), "{name}");
         }
@@ -470,9 +474,10 @@ mod tests {
 
     #[test]
     fn leading_plan_comment_is_parsed_as_the_description() {
-        let parse_story =
-            parse_story("# No leader: two\n# of three died. They came back.\n\nseed = 1\n# no\n");
-        let Story { title, body } = parse_story.expect("there is a comment");
+        let parse_description = parse_description(
+            "# No leader: two\n# of three died. They came back.\n\nseed = 1\n# no\n",
+        );
+        let Description { title, body } = parse_description.expect("there is a comment");
         assert_eq!(
             (title.as_str(), body.as_str()),
             ("No leader: two of three died", "They came back.")

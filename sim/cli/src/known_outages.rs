@@ -70,7 +70,8 @@ mod tests {
         let page = include_str!("../../../docs/reference/known-outages.md");
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../incidents");
         let mut incidents = incident::read_all(&dir).unwrap();
-        incidents.retain(|incident| incident.is_story() && incident.name.starts_with("known-"));
+        incidents
+            .retain(|incident| incident.is_documented() && incident.name.starts_with("known-"));
 
         let names: Vec<_> = incidents.iter().map(|incident| &incident.name).collect();
         let mut checked = Vec::from(EXPECTED.map(|(name, ..)| name));

@@ -91,7 +91,7 @@ struct Score {
 impl Score {
     fn add(&mut self, verdict: &Assessment) {
         // An empty diagnosis of an unaffected cluster earns no credit.
-        if !verdict.named.is_empty() || !verdict.is_correct() {
+        if !verdict.diagnosed.is_empty() || !verdict.is_correct() {
             self.diagnoses += 1;
             self.correct += usize::from(verdict.is_correct());
         }
@@ -99,10 +99,10 @@ impl Score {
         self.wrong_and_certain +=
             verdict.false_positives.iter().filter(|kind| kind.is_certain()).count();
 
-        for (truth, named) in &verdict.named {
+        for (truth, diagnosed) in &verdict.diagnosed {
             self.faults += 1;
-            self.uncertain += usize::from(named.is_some_and(|kind| !kind.is_certain()));
-            let name = named.map_or("**missed**", |kind| kind.name());
+            self.uncertain += usize::from(diagnosed.is_some_and(|kind| !kind.is_certain()));
+            let name = diagnosed.map_or("**missed**", |kind| kind.name());
             *self.names.entry(*truth).or_default().entry(name).or_default() += 1;
         }
     }

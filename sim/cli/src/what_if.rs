@@ -122,7 +122,7 @@ impl RunStats {
         let led = timeline.leaderships.iter().filter(|period| period.member.is_some());
         stats.elections = led.filter(|period| period.from * 1_000 >= begin).count() as u64;
 
-        for call in record.calls.iter().filter(|call| call.returned >= begin) {
+        for call in record.calls.iter().filter(|call| call.returned_at >= begin) {
             match call.outcome {
                 // A rejection such as "lease not found" is a correct response.
                 CallOutcome::Succeeded | CallOutcome::Rejected => stats.served_calls += 1,

@@ -44,7 +44,7 @@ pub struct MemberView {
     /// The member never starts again: it has lost its disk, or was removed from the cluster.
     pub is_retired: bool,
     /// Whether the member believes that it is the leader.
-    pub leads: bool,
+    pub is_leader: bool,
     pub term: u64,
     /// The leader that this member knows.
     pub leader: Option<usize>,
@@ -120,7 +120,7 @@ pub struct EventLog {
     /// When the faults and the clients of the current phase end.
     pub phase_end: Nanos,
     /// The healed members, which must work from then on. Empty until the first fault phase ends.
-    pub core: Vec<usize>,
+    pub healed_members: Vec<usize>,
     /// The token that all clients with `Login::Root` share.
     pub(crate) root_token: Option<Token>,
     /// Root's password, if a script has chosen it.
@@ -199,7 +199,7 @@ impl SharedEventLog {
             ledger: Ledger::default(),
             is_checked: false,
             phase_end: 0,
-            core: Vec::new(),
+            healed_members: Vec::new(),
             root_token: None,
             root_password: None,
             is_scripted: false,

@@ -50,7 +50,7 @@ pub fn lower_thresholds(thresholds: Thresholds) -> Rc<RefCell<BTreeMap<&'static 
     Threshold::choose_with(move |threshold| {
         *cache.entry(threshold.name.as_ptr()).or_insert_with(|| {
             let value = settings::threshold(thresholds, threshold);
-            if value != threshold.shipped {
+            if value != threshold.production {
                 reported.borrow_mut().insert(threshold.name, value);
             }
             value

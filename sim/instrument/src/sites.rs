@@ -104,7 +104,7 @@ fn has_let(condition: &Expr) -> bool {
 }
 
 /// Whether an item is excluded from the simulator build.
-fn is_left_out(attributes: &[Attribute]) -> bool {
+fn is_excluded(attributes: &[Attribute]) -> bool {
     let lists = attributes.iter().filter_map(|attribute| attribute.meta.require_list().ok());
     lists.filter(|list| list.path.is_ident("cfg")).any(|list| {
         let text = list.tokens.to_string().replace(' ', "");
@@ -113,19 +113,19 @@ fn is_left_out(attributes: &[Attribute]) -> bool {
 }
 
 /// Whether to instrument a function. A `const fn` cannot call the switches.
-fn gets_switches(attributes: &[Attribute], signature: &syn::Signature) -> bool {
-    !is_left_out(attributes) && signature.constness.is_none()
+fn is_instrumentable(attributes: &[Attribute], signature: &syn::Signature) -> bool {
+    !is_excluded(attributes) && signature.constness.is_none()
 }
 
 impl<'ast> Visit<'ast> for Sites<'_> {
     fn visit_item(&mut self, item: &'ast Item) {
         match item {
-            Item::Mod(module) if is_left_out(&module.attrs) => {}
+            Item::Mod(module) if is_excluded(&module.attrs) => {}
             Item::Mod(module) if module.content.is_none() => {
                 self.modules.push(module.ident.to_string());
             }
-            Item::Fn(function) if !gets_switches(&function.attrs, &function.sig) => {}
-            Item::Impl(block) if is_left_out(&block.attrs) => {}
+            Item::Fn(function) if !is_instrumentable(&function.attrs, &function.sig) => {}
+            Item::Impl(block) if is_excluded(&block.attrs) => {}
             Item::Mod(_) | Item::Fn(_) | Item::Impl(_) | Item::Trait(_) => {
                 visit::visit_item(self, item);
             }
@@ -135,7 +135,7 @@ impl<'ast> Visit<'ast> for Sites<'_> {
 
     fn visit_impl_item(&mut self, item: &'ast ImplItem) {
         if let ImplItem::Fn(method) = item
-            && gets_switches(&method.attrs, &method.sig)
+            && is_instrumentable(&method.attrs, &method.sig)
         {
             visit::visit_impl_item(self, item);
         }

@@ -163,10 +163,10 @@ mod tests {
 
     #[tokio::test]
     async fn timeout_cancels_only_futures_that_exceed_the_limit() {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let never = timeout(Duration::from_millis(10), std::future::pending::<()>());
         assert_eq!(never.await, Err(Elapsed));
-        assert!(begun.elapsed() >= Duration::from_millis(10));
+        assert!(started_at.elapsed() >= Duration::from_millis(10));
         assert_eq!(timeout(Duration::from_secs(60), async { 7 }).await, Ok(7));
 
         // A timer that has already been polled must honor an earlier deadline from `reset`.

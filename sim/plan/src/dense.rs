@@ -119,7 +119,7 @@ impl Plan {
         let options = &mut self.options;
         options.thresholds.short_timeouts = true;
         options.thresholds.may_throttle = false;
-        options.pending_max = Options::shipped(options.members).pending_max;
+        options.pending_max = Options::production(options.members).pending_max;
         options.limits.clear();
         options.quotas.clear();
         options.flags.remove("max-concurrent-streams");
@@ -147,7 +147,7 @@ impl Plan {
             thresholds: low_thresholds(seed, &mut rng),
             // A limit this low forces watch responses to be fragmented.
             flags: [("max-request-bytes".into(), rng.pick(&[1_024, 8_192]).to_string())].into(),
-            ..Options::shipped(1)
+            ..Options::production(1)
         };
 
         let compact = rng.log_between(2, 30);

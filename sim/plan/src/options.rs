@@ -128,9 +128,9 @@ pub struct Options {
 }
 
 impl Default for Options {
-    /// The defaults of a plan file: three members with the shipped settings, on a fast LAN.
+    /// The defaults of a plan file: three members with the production settings, on a fast LAN.
     fn default() -> Options {
-        Options { latency_us: (200, 900), fsync_us: (300, 2_000), ..Options::shipped(3) }
+        Options { latency_us: (200, 900), fsync_us: (300, 2_000), ..Options::production(3) }
     }
 }
 
@@ -286,10 +286,10 @@ pub struct Backups {
 impl Default for Backups {
     /// The production defaults.
     fn default() -> Backups {
-        let shipped = Limits::default();
+        let production = Limits::default();
         Backups {
-            chunk_records: shipped.backup_chunk_records,
-            piece_bytes: shipped.backup_chunk_bytes,
+            chunk_records: production.backup_chunk_records,
+            piece_bytes: production.backup_chunk_bytes,
         }
     }
 }
@@ -327,15 +327,15 @@ pub struct Checkpoints {
 impl Default for Checkpoints {
     /// The production defaults.
     fn default() -> Checkpoints {
-        let shipped = CheckpointOptions::default();
+        let production = CheckpointOptions::default();
         Checkpoints {
-            log_bytes: shipped.log_bytes,
-            keep_entries: shipped.keep_entries,
-            keep_bytes: shipped.keep_bytes,
-            resident_bytes: shipped.resident_bytes,
-            piece_bytes: shipped.piece_bytes,
-            scrub_bytes_per_second: shipped.scrub_bytes_per_second,
-            scrub_interval_ms: shipped.scrub_interval.as_millis() as u64,
+            log_bytes: production.log_bytes,
+            keep_entries: production.keep_entries,
+            keep_bytes: production.keep_bytes,
+            resident_bytes: production.resident_bytes,
+            piece_bytes: production.piece_bytes,
+            scrub_bytes_per_second: production.scrub_bytes_per_second,
+            scrub_interval_ms: production.scrub_interval.as_millis() as u64,
         }
     }
 }
@@ -412,17 +412,17 @@ impl Options {
             kubeadm: true,
             flags: flags.map(|(name, value)| (name.into(), value.into())).into(),
             wire: Some(self.wire.unwrap_or_default()),
-            // Keep the short timeouts: with the shipped ones, a run has time for few elections.
+            // Keep the short timeouts: with the production ones, a run has time for few elections.
             heartbeat_ms: self.heartbeat_ms,
             election_ms: self.election_ms,
             clock_rates: self.clock_rates.clone(),
             disks: self.disks,
-            ..Options::shipped(self.members)
+            ..Options::production(self.members)
         };
     }
 
     /// Production defaults, with typical disks and network.
-    pub fn shipped(members: usize) -> Options {
+    pub fn production(members: usize) -> Options {
         Options {
             members,
             heartbeat_ms: 100,
@@ -513,7 +513,7 @@ impl Options {
                 may_throttle: false,
                 short_timeouts: false,
             },
-            ..Options::shipped(members)
+            ..Options::production(members)
         }
     }
 }

@@ -113,7 +113,7 @@ impl Outage {
         }
         let after_ms = faults.iter().map(|fault| fault.time_ms.end).fold(0, u64::max) + 6_000;
 
-        let mut options = Options::shipped(size);
+        let mut options = Options::production(size);
         let needs_tcp = faults
             .iter()
             .any(|fault| matches!(fault.cause, TrueCause::PacketLoss | TrueCause::Overload));

@@ -202,7 +202,7 @@ impl Disaster {
         if !heals_all || plan.options.members <= 1 {
             return None;
         }
-        if plan.changes_members() || plan.corrupts() || !plan.options.quotas.is_empty() {
+        if plan.changes_members() || plan.corrupts_memory() || !plan.options.quotas.is_empty() {
             return None;
         }
 
@@ -342,7 +342,7 @@ impl Plan {
         let heals_all = matches!(self.mode, Mode::Safety | Mode::CrashAndCorrupt);
         let keeps_members = heals_all && !self.changes_members();
         let can_lose_one = keeps_members && options.members >= 3;
-        let accepts_all_writes = options.quotas.is_empty() && !self.corrupts();
+        let accepts_all_writes = options.quotas.is_empty() && !self.corrupts_memory();
         let takes_large_requests = !options.flags.contains_key("max-txn-ops")
             && !options.flags.contains_key("max-request-bytes");
 
@@ -407,7 +407,7 @@ impl Plan {
             // Pods report over HTTP that they have no data.
             wire: Some(Wire::default()),
             flags: [("statefulset".into(), "true".into())].into(),
-            ..Options::shipped(*rng.pick(&[1, 3, 3, 3, 5]))
+            ..Options::production(*rng.pick(&[1, 3, 3, 3, 5]))
         };
         plan
     }
@@ -482,7 +482,7 @@ impl Plan {
     }
 
     /// Whether a fault corrupts a state in memory.
-    pub fn corrupts(&self) -> bool {
+    pub fn corrupts_memory(&self) -> bool {
         self.all_actions().any(|action| matches!(action.fault, Fault::CorruptMemory { .. }))
     }
 

@@ -278,7 +278,7 @@ fn base_plan(recordings: &[Recording], members: usize, timeout_ms: Option<u64>) 
     let one_way_us = (typical_round_trip_us(recordings) / 2).clamp(50, 200_000);
     let sync_us = typical_sync_us(recordings).clamp(50, 100_000);
 
-    let mut options = Options::shipped(members);
+    let mut options = Options::production(members);
     options.heartbeat_ms = writer.heartbeat_ms.max(1);
     options.election_ms = writer.election_ms.max(5);
     options.latency_us = (one_way_us / 2, one_way_us * 2);

@@ -42,7 +42,7 @@ impl Plan {
         let mut workload = Workload { clients: 0, probe_ms: 0, ..Workload::standard() };
         workload.weights.transaction = 3;
 
-        let mut options = Options { wire: Some(Wire::default()), ..Options::shipped(3) };
+        let mut options = Options { wire: Some(Wire::default()), ..Options::production(3) };
         options.flags.insert("max-learners".into(), "1".into());
 
         let duration_ms = DURATION_MAX.as_millis() as u64;
@@ -126,7 +126,7 @@ impl Options {
 
     /// Loosens the options from which the checkers derive cluster-wide limits, so that they also
     /// hold for a member that runs with `member`.
-    pub fn accommodate(&mut self, member: &Options) {
+    pub fn relax_for(&mut self, member: &Options) {
         self.election_ms = self.election_ms.max(member.election_ms);
         self.heartbeat_ms = self.heartbeat_ms.max(member.heartbeat_ms);
         self.checkpoint_entries = self.checkpoint_entries.max(member.checkpoint_entries);

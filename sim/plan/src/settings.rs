@@ -262,7 +262,7 @@ pub(crate) fn generate_limits(seed: u64) -> BTreeMap<String, u64> {
 
 /// Applies the options that have no flag to `config`. With `is_old`, the member imitates an older
 /// build by a lower feature version.
-pub fn fit(options: &Options, is_old: bool, mut config: ServerConfig) -> ServerConfig {
+pub fn adjust_config(options: &Options, is_old: bool, mut config: ServerConfig) -> ServerConfig {
     let checkpoints = options.checkpoints;
     config.segment_bytes = options.wal_segment_bytes;
     config.checkpoints = CheckpointOptions {
@@ -270,7 +270,7 @@ pub fn fit(options: &Options, is_old: bool, mut config: ServerConfig) -> ServerC
         keep_bytes: checkpoints.keep_bytes,
         piece_bytes: checkpoints.piece_bytes,
         scrub_interval: Duration::from_millis(checkpoints.scrub_interval_ms),
-        // Simulated data files are small. With the shipped minimum, few would get a hint file.
+        // Simulated data files are small. With the production minimum, few would get a hint file.
         hint_file_bytes: 0,
         ..config.checkpoints
     };
@@ -328,12 +328,12 @@ pub fn threshold(thresholds: Thresholds, threshold: &Threshold) -> usize {
         rng.chance(thresholds.lowered_per_mille)
     };
     if is_kept || !is_lowered {
-        return threshold.shipped;
+        return threshold.production;
     }
 
     let spread = if is_timeout { TIMEOUT_SPREAD } else { thresholds.spread };
-    let lowest = threshold.least as u64;
-    let highest = (threshold.shipped as u64).clamp(lowest, lowest * spread);
+    let lowest = threshold.min as u64;
+    let highest = (threshold.production as u64).clamp(lowest, lowest * spread);
     rng.log_between(lowest, highest) as usize
 }
 

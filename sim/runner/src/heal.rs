@@ -1,5 +1,5 @@
 //! Ends the faults on all members or on a quorum, depending on the plan's mode, and checks that the
-//! healed members recover. They are listed in `EventLog::core`.
+//! healed members recover. They are listed in `EventLog::healed_members`.
 
 use crate::faults::memory_corruption;
 use crate::faults::tasks::restore_latency;
@@ -35,7 +35,7 @@ pub(super) async fn heal(cluster: &Cluster) {
     // A membership change requested during the faults may still take effect.
     let mut _following = None;
     if cluster.plan().changes_members() || cluster.plan().is_scripted {
-        _following = Some(AbortOnDrop(tokio::spawn(follow_changes(cluster.clone()))));
+        _following = Some(AbortOnDrop(tokio::spawn(track_healed_members(cluster.clone()))));
     }
 
     // A member that got SIGTERM during the faults must finish its shutdown.
@@ -108,15 +108,15 @@ pub(super) async fn wait_until_fault_free(cluster: &Cluster) {
 }
 
 /// Ends the faults of the network, and of the members that must work from now on. The first call of
-/// a run chooses these members, and stores them in the event log as `core`.
+/// a run chooses these members, and stores them in the event log as `healed_members`.
 fn end_faults(cluster: &Cluster) {
     let event_log = cluster.event_log();
     let mode = cluster.plan().mode;
-    let is_first = event_log.lock().core.is_empty();
+    let is_first = event_log.lock().healed_members.is_empty();
     let healed = if is_first { choose_members_to_heal(cluster) } else { cluster.endpoints() };
     event_log.line(format_args!("the faults are over; the healed set is {healed:?}"));
     event_log.add_to_timeline(None, || EventKind::Healed);
-    event_log.lock().core.clone_from(&healed);
+    event_log.lock().healed_members.clone_from(&healed);
 
     cluster.net().update_config(|config| config.packet_loss_rate = 0.0);
     restore_latency(cluster);
@@ -124,7 +124,7 @@ fn end_faults(cluster: &Cluster) {
     match mode {
         // Start from an intact network, and then lose the members outside the quorum for good.
         Mode::Liveness if is_first => {
-            cluster.heal_links(&Vec::from_iter(0..cluster.members()));
+            cluster.heal_links(&Vec::from_iter(0..cluster.slot_count()));
             disconnect_unhealed(cluster, &healed);
         }
         // This mode tests a cluster in which some links stay cut.
@@ -161,12 +161,13 @@ async fn require_eventually(
     }
 }
 
-/// Keeps the set of healed members (`core`) up to date while the membership changes, and ends the
+/// Keeps the set of healed members up to date while the membership changes, and ends the
 /// faults of each member that enters it.
-async fn follow_changes(cluster: Cluster) {
+async fn track_healed_members(cluster: Cluster) {
     loop {
         let healed = choose_members_to_heal(&cluster);
-        let before = std::mem::replace(&mut cluster.event_log().lock().core, healed.clone());
+        let before =
+            std::mem::replace(&mut cluster.event_log().lock().healed_members, healed.clone());
         for member in healed.iter().filter(|member| !before.contains(member)) {
             cluster.heal_member(*member);
         }
@@ -214,7 +215,7 @@ async fn compare_hashes(mut caller: Caller) {
 /// accepts connections one at a time, so a connection whose first message never arrives would delay
 /// all others to the same member.
 fn reconnect_and_resume_all(cluster: &Cluster) {
-    let all: Vec<usize> = (0..cluster.members()).collect();
+    let all: Vec<usize> = (0..cluster.slot_count()).collect();
     cluster.heal_links(&all);
     for member in all {
         while cluster.is_paused(member) {
@@ -225,7 +226,7 @@ fn reconnect_and_resume_all(cluster: &Cluster) {
 
 /// Records a coverage point if a member has read values from its disk.
 fn record_cold_reads(cluster: &Cluster) {
-    let mut servers = (0..cluster.members()).filter_map(|member| cluster.server(member));
+    let mut servers = (0..cluster.slot_count()).filter_map(|member| cluster.server(member));
     if servers.any(|server| server.internals.files.reads() > 0) {
         cluster.event_log().reach("cold value read");
     }
@@ -271,13 +272,13 @@ fn choose_members_to_heal(cluster: &Cluster) -> Vec<usize> {
 /// inbound links cut. The last kind still sends, and must not disturb the healed members.
 fn disconnect_unhealed(cluster: &Cluster, healed: &[usize]) {
     let mut rng = SimRng::new(cluster.plan().seed, "core/others");
-    for other in (0..cluster.members()).filter(|member| !healed.contains(member)) {
-        let fate = rng.below(3);
+    for other in (0..cluster.slot_count()).filter(|member| !healed.contains(member)) {
+        let outcome = rng.below(3);
         cluster.event_log().line(format_args!(
             "m{other} is lost: {}",
-            ["dead", "cut off", "inbound links cut"][fate as usize]
+            ["dead", "cut off", "inbound links cut"][outcome as usize]
         ));
-        match fate {
+        match outcome {
             0 => cluster.kill_and_hold(other, /* power_cut */ true),
             1 => cluster.cut(&cluster.links_around(other, Direction::Both)),
             _ => cluster.cut(&cluster.links_around(other, Direction::In)),
@@ -295,7 +296,7 @@ fn has_caught_up(cluster: &Cluster, healed: &[usize]) -> bool {
 /// Whether a running member that is not in `healed` still believes that it is the leader.
 fn has_leader_outside(cluster: &Cluster, healed: &[usize]) -> bool {
     let event_log = cluster.event_log().lock();
-    (0..cluster.members())
+    (0..cluster.slot_count())
         .filter(|member| !healed.contains(member) && !cluster.is_paused(*member))
-        .any(|member| event_log.members[member].up && event_log.members[member].leads)
+        .any(|member| event_log.members[member].up && event_log.members[member].is_leader)
 }

@@ -85,7 +85,7 @@ impl World {
             election_ms: ELECTION_TIMEOUT.as_millis() as u64,
             checkpoint_entries: rng.log_between(5, 200),
             wal_segment_bytes: 1 << (11 + rng.below(4)),
-            ..Options::shipped(MEMBERS)
+            ..Options::production(MEMBERS)
         };
 
         let runtime = Handle::current();
@@ -138,7 +138,7 @@ impl World {
         self.start(order[0]);
         self.start(order[1]);
         if self.rng.chance(700) {
-            self.put_some(order[0]).await;
+            self.put_random_keys(order[0]).await;
         }
         self.start(order[2]);
         sleep(ELECTION_TIMEOUT * self.rng.below(10) as u32).await;
@@ -155,13 +155,13 @@ impl World {
             self.start(member);
         }
         let member = self.rng.index(MEMBERS);
-        self.put_some(member).await;
+        self.put_random_keys(member).await;
         sleep(6 * ELECTION_TIMEOUT).await;
         self.cut_power();
     }
 
     /// Waits for an election, and puts up to 40 keys. Stops at the first failure, which is allowed.
-    async fn put_some(&mut self, member: usize) {
+    async fn put_random_keys(&mut self, member: usize) {
         sleep(5 * ELECTION_TIMEOUT).await;
         let mut client = KvClient::new(channel(member));
         for _ in 0..5 + self.rng.below(36) {
@@ -220,9 +220,9 @@ impl World {
         }
     }
 
-    /// Gives the member's disk the contents of `other`. `how` describes that in the trace.
-    fn replace_disk(&self, member: usize, other: &SimDisk, how: &str) {
-        self.event_log.line(format_args!("the disk of m{member} is {how}"));
+    /// Gives the member's disk the contents of `other`. `description` goes to the trace.
+    fn replace_disk(&self, member: usize, other: &SimDisk, description: &str) {
+        self.event_log.line(format_args!("the disk of m{member} is {description}"));
         self.event_log.lock().totals.faults += 1;
         self.hosts[member].disk.roll_back_to(other);
     }
@@ -236,13 +236,14 @@ impl World {
         let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
         let offset = self.rng.below(used as u64 + 1);
 
-        let (is_done, how) = match self.rng.below(4) {
+        let (is_done, description) = match self.rng.below(4) {
             0 => (disk.truncate(path, offset), "is cut"),
             1 => (disk.unlink(path), "is deleted"),
             _ => (disk.flip_bit(path, offset, 0), "has a flipped bit"),
         };
         if is_done {
-            self.event_log.line(format_args!("{} of m{member} {how} at {offset}", path.display()));
+            self.event_log
+                .line(format_args!("{} of m{member} {description} at {offset}", path.display()));
             self.event_log.lock().totals.faults += 1;
         }
     }

@@ -59,12 +59,12 @@ pub fn run(plan: &Plan, keep_trace: bool) -> Outcome {
     outcome
 }
 
-/// Starts the cluster and its monitors, runs `play` until it ends or a guarantee is violated, and
-/// checks the history.
+/// Starts the cluster and its monitors, runs `run_script` until it ends or a guarantee is violated,
+/// and checks the history.
 pub(crate) async fn simulate(
     plan: Plan,
     keep_trace: bool,
-    play: impl AsyncFnOnce(&Cluster),
+    run_script: impl AsyncFnOnce(&Cluster),
 ) -> Outcome {
     let event_log =
         SharedEventLog::new(cluster::ids(&plan.options), plan.slots_with_disaster(), keep_trace);
@@ -82,7 +82,7 @@ pub(crate) async fn simulate(
     tokio::select! {
         biased;
         () = event_log.wait_for_violation() => {}
-        () = play(&cluster) => {}
+        () = run_script(&cluster) => {}
     }
     check_history(&cluster);
     if !event_log.has_violation() {
@@ -282,7 +282,7 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
             // healing.
             event_log.reach("member unrecoverable after losing its votes");
             event_log.lock().members[member].is_retired = true;
-            event_log.lock().core.retain(|healed| *healed != member);
+            event_log.lock().healed_members.retain(|healed| *healed != member);
             cluster.kill_and_hold(member, /* power_cut */ false);
             continue;
         }
@@ -357,7 +357,7 @@ fn outcome(cluster: &Cluster) -> Outcome {
     let is_silent = event_log.first_fault.is_some_and(|first_fault| {
         let disturbed = first_fault..plan.duration_ms * MILLISECOND;
         first_fault + SECOND < disturbed.end
-            && !acknowledged.clone().any(|call| disturbed.contains(&call.context.called))
+            && !acknowledged.clone().any(|call| disturbed.contains(&call.context.called_at))
     });
 
     let totals = &mut event_log.totals;

@@ -103,7 +103,7 @@ impl Cluster {
 
         let supporters = voters.iter().filter(|voter| views[**voter].leader == Some(leader));
         let has_quorum = supporters.count() > voters.len() / 2;
-        (views[leader].leads && has_quorum && !self.sim.is_paused(leader)).then_some(leader)
+        (views[leader].is_leader && has_quorum && !self.sim.is_paused(leader)).then_some(leader)
     }
 
     /// The term of the most recently elected leader.
@@ -208,7 +208,7 @@ impl Cluster {
 
     #[track_caller]
     pub(crate) fn check_member(&self, member: Member) {
-        let count = self.sim.members();
+        let count = self.sim.slot_count();
         assert!(
             member < count,
             "there is no member {member}: the scenario has {count} machines, numbered from 0; \

@@ -215,7 +215,7 @@ impl Cluster {
 
     #[track_caller]
     fn links_of(&self, member: Member) -> Vec<(Member, Member)> {
-        let others = Vec::from_iter((0..self.sim.members()).filter(|other| *other != member));
+        let others = Vec::from_iter((0..self.sim.slot_count()).filter(|other| *other != member));
         links_between(&[member], &others)
     }
 }

@@ -80,7 +80,7 @@ impl Cluster {
         }
 
         let mut limits = self.sim.plan().options.clone();
-        limits.accommodate(&options);
+        limits.relax_for(&options);
         assert!(
             limits == self.sim.plan().options,
             "the checkers must know this value of --{name} in advance: use `Scenario::member_flag`"
@@ -171,12 +171,12 @@ impl Cluster {
 
     /// Takes a member down, and tells the checkers not to count on its disk.
     #[track_caller]
-    fn lose_data(&self, member: Member, how: &str) {
+    fn lose_data(&self, member: Member, description: &str) {
         self.crash(member);
         self.sim.mark_log_corrupt(member);
 
         let event_log = self.sim.event_log();
-        event_log.line(format_args!("m{member} disk is {how}"));
+        event_log.line(format_args!("m{member} disk is {description}"));
         event_log.fact(member, Fact::Damaged);
         event_log.lock().members[member].is_retired = true;
     }

@@ -104,7 +104,7 @@ impl Scenario {
     fn run_body(mut self, body: &Body<'_>) {
         let member_options = self.member_options();
         for options in &member_options {
-            self.plan.options.accommodate(options);
+            self.plan.options.relax_for(options);
         }
         if let Err(error) = self.plan.validate_for_script() {
             panic!("invalid scenario: {error}");

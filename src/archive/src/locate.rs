@@ -71,8 +71,9 @@ impl Archive {
         // If the revision went backward, the cluster may have lost the data that the operator
         // wants.
         let revision = newest.last_revision();
-        let further = generations.iter().filter(|generation| generation.last_revision() > revision);
-        check_unambiguous(further.chain([newest]))?;
+        let reaching_further =
+            generations.iter().filter(|generation| generation.last_revision() > revision);
+        check_unambiguous(reaching_further.chain([newest]))?;
 
         if generations.len() > 1 {
             self.report(Event::NewestGenerationChosen(newest.id.number));

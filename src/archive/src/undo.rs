@@ -62,7 +62,7 @@ pub struct Undo {
     pub generation: Option<i64>,
     /// Whether the cluster's history conflicts with the source. If so, the cluster was restored or
     /// emptied, or the source belongs to a different cluster.
-    pub is_of_other_history: bool,
+    pub is_from_other_history: bool,
     /// The revision of the cluster that the plan is based on.
     pub planned_at: i64,
     /// The changes in write order, which is by selector and then by key.
@@ -125,7 +125,7 @@ impl Undo {
     /// source is not one, or [`Error::OtherCluster`] if the archive belongs to a different cluster.
     /// Also fails if the source or the cluster can't be read.
     pub async fn plan(client: &mut Client, source: &Source, options: &UndoOptions) -> Result<Undo> {
-        let PastState { revision, generation, is_of_other_history, keys: mut target_keys } =
+        let PastState { revision, generation, is_from_other_history, keys: mut target_keys } =
             read_past_state(client, source, options).await?;
         let (planned_at, mut current) = read_cluster(client, &options.keys, 0).await?;
 
@@ -138,7 +138,7 @@ impl Undo {
         let mut undo = Undo {
             revision,
             generation,
-            is_of_other_history,
+            is_from_other_history,
             planned_at,
             changes: Vec::new(),
             leased: Vec::new(),
@@ -210,7 +210,7 @@ impl Undo {
 struct PastState {
     revision: i64,
     generation: Option<i64>,
-    is_of_other_history: bool,
+    is_from_other_history: bool,
     keys: Keys,
 }
 
@@ -246,13 +246,13 @@ async fn read_backup(
 ) -> Result<PastState> {
     let (revision, keys) = read_snapshot(backup, revision, set).await?;
 
-    let is_of_other_history = match read_history(client, set, revision).await {
+    let is_from_other_history = match read_history(client, set, revision).await {
         Ok(own) => own.keys != keys,
         Err(Error::Cluster(error)) if error.is(ApiError::FutureRevision) => true,
         Err(Error::Compacted(_)) => has_other_members(client, backup).await?,
         Err(error) => return Err(error),
     };
-    Ok(PastState { revision, generation: None, is_of_other_history, keys })
+    Ok(PastState { revision, generation: None, is_from_other_history, keys })
 }
 
 /// Whether the backup lists members but shares none with this cluster. Backups have no cluster ID,
@@ -296,12 +296,12 @@ async fn read_archive(
     let revision = target.revision;
     let keys = archive.read_keys(&target, set).await?;
     let mut past =
-        PastState { revision, generation: Some(id.number), is_of_other_history: false, keys };
+        PastState { revision, generation: Some(id.number), is_from_other_history: false, keys };
     if is_chosen {
         return Ok(past);
     }
 
-    past.is_of_other_history = match read_history(client, set, revision).await {
+    past.is_from_other_history = match read_history(client, set, revision).await {
         Ok(own) if own.keys == past.keys => false,
         // The revision number is ambiguous, because it could refer to the cluster's history or to
         // the archive's.
@@ -318,7 +318,7 @@ async fn read_archive(
 
 async fn read_history(client: &mut Client, set: &KeySet, revision: i64) -> Result<PastState> {
     let (revision, keys) = read_cluster(client, set, revision).await?;
-    Ok(PastState { revision, generation: None, is_of_other_history: false, keys })
+    Ok(PastState { revision, generation: None, is_from_other_history: false, keys })
 }
 
 /// Reads the keys in `set` at `revision`, where 0 means the current revision. Also returns the

@@ -136,7 +136,7 @@ impl Client {
     }
 
     /// Like [`Client::call`], but never fails over, even for reads, except to [leave a
-    /// learner](Client::leave_learner).
+    /// learner](Client::fail_over_from_learner).
     ///
     /// # Errors
     /// Returns the same errors as `call`.
@@ -173,7 +173,7 @@ impl Client {
     /// If `error` shows that the current member is a learner, switches to a serving endpoint that
     /// is not known to be a learner. Returns whether to retry the request. Retrying is safe even
     /// for a write, because the learner did not execute it.
-    pub async fn leave_learner(&mut self, error: &Error) -> bool {
+    pub async fn fail_over_from_learner(&mut self, error: &Error) -> bool {
         if !error.is(NotSupportedForLearner) {
             return false;
         }
@@ -195,7 +195,7 @@ impl Client {
     /// voter, reauthenticating or waiting for a member. Returns `true` if the RPC should be
     /// retried, and `false` if retrying would not help.
     pub async fn recover(&mut self, error: &Error) -> bool {
-        if self.leave_learner(error).await || self.renew_token(error.wire_error()).await {
+        if self.fail_over_from_learner(error).await || self.renew_token(error.wire_error()).await {
             return true;
         }
 
@@ -335,7 +335,7 @@ impl Client {
                 Ok(response) => return Ok(response),
                 Err(status) => Error::from(status),
             };
-            if !self.leave_learner(&error).await {
+            if !self.fail_over_from_learner(&error).await {
                 return Err(error);
             }
         }
@@ -370,7 +370,7 @@ impl Client {
                 Ok(response) => return Ok(response.token),
                 Err(status) => Error::Login(status),
             };
-            if !self.leave_learner(&error).await {
+            if !self.fail_over_from_learner(&error).await {
                 return Err(error);
             }
         }

@@ -284,7 +284,7 @@ fn tls_config(config: &Config) -> Result<ClientTls, ConfigError> {
     let checks = Arc::new(checks);
 
     let all_versions = Tls { min: Version::Tls12, max: Version::Tls13, ..Tls::default() };
-    let builder = ClientConfig::builder_with_provider(provider::chosen(&all_versions))
+    let builder = ClientConfig::builder_with_provider(provider::for_settings(&all_versions))
         .with_protocol_versions(&provider::versions(&all_versions))
         .map_err(|error| ConfigError::TlsVersions(error.into()))?
         .dangerous()

@@ -23,7 +23,7 @@ impl Client {
     pub async fn renew_lease(&mut self, id: i64) -> Result<Option<LeaseKeepAliveResponse>> {
         loop {
             match self.send_renewal(id).await {
-                Err(error) if self.leave_learner(&error).await => {}
+                Err(error) if self.fail_over_from_learner(&error).await => {}
                 result => return result,
             }
         }
@@ -41,15 +41,15 @@ impl Client {
         Ok(if response.ttl > 0 { Some(response) } else { None })
     }
 
-    /// Renews a lease three times per TTL, with failover, and calls `each` with every response.
-    /// Retries indefinitely, warning once if a member rejects a renewal. Returns only when a member
-    /// reports that the lease is gone, which may be long after it expired.
-    pub async fn keep_alive(&mut self, id: i64, each: impl Fn(&LeaseKeepAliveResponse)) {
+    /// Renews a lease three times per TTL, with failover, and calls `on_renewal` with every
+    /// response. Retries indefinitely, warning once if a member rejects a renewal. Returns only
+    /// when a member reports that the lease is gone, which may be long after it expired.
+    pub async fn keep_alive(&mut self, id: i64, on_renewal: impl Fn(&LeaseKeepAliveResponse)) {
         let mut has_warned = false;
         loop {
             let error = match self.renew_lease(id).await {
                 Ok(Some(response)) => {
-                    each(&response);
+                    on_renewal(&response);
                     sleep(Duration::from_secs(response.ttl.unsigned_abs()) / 3).await;
                     continue;
                 }

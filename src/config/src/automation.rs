@@ -1,6 +1,6 @@
 //! Flags for automatic membership changes.
 
-use crate::flags::{Flags, Given};
+use crate::flags::{ExplicitFlags, Flags};
 use crate::url;
 
 /// The membership changes that a server requests automatically. Each level includes the lower ones.
@@ -52,7 +52,10 @@ impl Automation {
 
     /// The effective `--max-learners`. With auto-join there is no limit by default, because a
     /// member that died as a learner would otherwise block all others from joining.
-    pub(crate) fn max_learners(flags: &Flags, given: &Given) -> Result<usize, AutomationError> {
+    pub(crate) fn max_learners(
+        flags: &Flags,
+        given: &ExplicitFlags,
+    ) -> Result<usize, AutomationError> {
         if Automation::read(flags) >= Automation::Join && !given.has("max-learners") {
             return Ok(usize::MAX);
         }

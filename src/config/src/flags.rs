@@ -17,7 +17,7 @@ pub enum Status {
     /// The flag is supported.
     Honored,
     /// Accepted with a warning: the flag is not implemented yet.
-    Later,
+    Unimplemented,
     /// Accepted with a warning: the flag has no meaning in detcd.
     Ignored,
 }
@@ -61,7 +61,13 @@ const fn on(name: &'static str, kind: Kind, default: &'static str, help: &'stati
 
 /// Declares an etcd flag that is accepted but not yet implemented.
 const fn later(name: &'static str, kind: Kind, default: &'static str) -> Flag {
-    Flag { name, kind, default, status: Status::Later, help: "Accepted, but not implemented yet." }
+    Flag {
+        name,
+        kind,
+        default,
+        status: Status::Unimplemented,
+        help: "Accepted, but not implemented yet.",
+    }
 }
 
 /// Declares an etcd flag that is accepted but has no meaning in detcd.
@@ -702,7 +708,7 @@ const GATES: &[(&str, &str)] = &[
 
 /// The given values by flag name, and warnings for the operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Given {
+pub struct ExplicitFlags {
     /// The unparsed value of each flag that was given.
     pub values: BTreeMap<&'static str, String>,
     /// Warnings about deprecated, ignored or unknown settings.
@@ -749,7 +755,7 @@ pub fn variable(flag: &str) -> String {
     format!("ETCD_{}", flag.to_uppercase().replace('-', "_"))
 }
 
-impl Given {
+impl ExplicitFlags {
     /// Sets a flag by its current or deprecated name. Returns false if the name is unknown.
     pub fn set(&mut self, name: &str, value: &str) -> bool {
         if let Some((_, gate)) = GATES.iter().find(|(old, _)| *old == name) {
@@ -767,7 +773,7 @@ impl Given {
 
         match flag.status {
             Status::Honored => {}
-            Status::Later => {
+            Status::Unimplemented => {
                 self.warnings.push(Warning::NoEffect(format!(
                     "--{} is not implemented yet and has no effect",
                     flag.name
@@ -883,7 +889,7 @@ mod tests {
 
     #[test]
     fn deprecated_flag_names_still_work() {
-        let mut given = Given::default();
+        let mut given = ExplicitFlags::default();
         assert!(given.set("experimental-initial-corrupt-check", "true"));
         assert!(given.set("experimental-watch-progress-notify-interval", "5s"));
         assert_eq!(given.values["feature-gates"], "InitialCorruptCheck=true");

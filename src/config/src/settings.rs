@@ -4,7 +4,7 @@
 use crate::auth_token::{self, AuthToken, AuthTokenError};
 use crate::automation::AutomationError;
 use crate::duration;
-use crate::flags::{Flags, Given, Warning};
+use crate::flags::{ExplicitFlags, Flags, Warning};
 use crate::gates::{self, GateError};
 use crate::log::{Log, LogError};
 use crate::raw::{self, FlagError};
@@ -251,7 +251,7 @@ pub fn load(
 
 /// Parses a configuration file. Value syntax is checked here, ahead of `Config::new`, so that the
 /// caller can attribute errors to the file.
-fn parse_file(text: &str) -> Result<Given, ConfigError> {
+fn parse_file(text: &str) -> Result<ExplicitFlags, ConfigError> {
     let given = yaml::parse(text)?;
     raw::parse(given.values.clone()).map_err(SettingError::Flag)?;
     Ok(given)
@@ -263,7 +263,7 @@ impl Config {
     /// # Errors
     ///
     /// Returns `ConfigError::Invalid` if a value is invalid or conflicts with another.
-    pub fn new(given: Given) -> Result<Config, ConfigError> {
+    pub fn new(given: ExplicitFlags) -> Result<Config, ConfigError> {
         let flags = raw::parse(given.values.clone()).map_err(SettingError::Flag)?;
         let mut config = flags.to_config(&given)?;
         config.warnings.splice(0..0, given.warnings.iter().map(Warning::to_string));
@@ -353,13 +353,13 @@ fn replace_wildcard(listen_urls: &[Url], host: IpAddr) -> Option<Url> {
 impl Default for Config {
     /// The settings of a server that is started without any flags.
     fn default() -> Config {
-        Config::new(Given::default()).expect("the defaults are valid")
+        Config::new(ExplicitFlags::default()).expect("the defaults are valid")
     }
 }
 
 impl Flags {
     /// Interprets the flags whose values can't be used as they are.
-    fn to_config(&self, given: &Given) -> Result<Config, SettingError> {
+    fn to_config(&self, given: &ExplicitFlags) -> Result<Config, SettingError> {
         self.check_no_proxy()?;
         let advertised = self.initial_advertise_peer_urls.clone();
         let initial_cluster = self.initial_cluster(&advertised)?;
@@ -468,7 +468,7 @@ impl Flags {
 
     /// The minimum size of the disk reserve. Defaults to 0, so that the reserve can start small and
     /// grow with the data.
-    fn reserve_bytes_min(&self, given: &Given) -> u64 {
+    fn reserve_bytes_min(&self, given: &ExplicitFlags) -> u64 {
         if given.has("disk-reserve-bytes") { self.disk_reserve_bytes } else { 0 }
     }
 

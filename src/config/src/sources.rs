@@ -1,6 +1,6 @@
 //! Parses the command line and the environment like Go's `flag` and etcd's `pkg/flags`.
 
-use crate::flags::{self, FLAGS, Given, Kind, Warning};
+use crate::flags::{self, ExplicitFlags, FLAGS, Kind, Warning};
 use crate::go_syntax::parse_bool;
 use crate::raw::check;
 use crate::suggestions::similar;
@@ -23,7 +23,7 @@ pub enum ConfigError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Run a server.
-    Run(Given),
+    Run(ExplicitFlags),
     /// Print the help.
     Help,
     /// Print the version.
@@ -45,7 +45,7 @@ pub fn parse_args(args: &[String]) -> Result<(Action, Option<String>), ConfigErr
         _ => {}
     }
 
-    let mut given = Given::default();
+    let mut given = ExplicitFlags::default();
     let mut file = None;
     // The previous flag, if it was a boolean without a value. Used for error hints.
     let mut bare_flag = None;
@@ -125,7 +125,7 @@ fn unknown_flag(name: &str) -> String {
 ///
 /// Fails if a value is invalid for its flag, or if an empty security flag would override it.
 pub fn add_environment(
-    given: &mut Given,
+    given: &mut ExplicitFlags,
     variables: &[(String, String)],
 ) -> Result<(), ConfigError> {
     let on_command_line = std::mem::take(&mut given.values);
@@ -235,7 +235,7 @@ mod tests {
             ("ETCD_VERSION", "3.4"),
             ("ETCD_data_dir", "1"),
         ];
-        let mut given = Given::default();
+        let mut given = ExplicitFlags::default();
         given.set("name", "a");
         given.set("feature-gates", "AllBeta=true");
         let variables = variables.map(|(name, value)| (name.to_string(), value.to_string()));

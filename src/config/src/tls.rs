@@ -172,9 +172,9 @@ impl Tls {
 
         let mut clients = PortTls::for_clients(flags);
         let mut members = PortTls::for_members(flags);
-        for (port, whom) in [(&mut clients, "client"), (&mut members, "peer")] {
+        for (port, port_kind) in [(&mut clients, "client"), (&mut members, "peer")] {
             if port.auto && port.has_files() {
-                warnings.push(format!("ignoring {whom} auto TLS since certs given"));
+                warnings.push(format!("ignoring {port_kind} auto TLS since certs given"));
                 port.auto = false;
             }
             if port.client_cert_auth && port.trusted_ca_file.is_empty() {
@@ -317,22 +317,26 @@ impl PortTls {
         Ok(())
     }
 
-    /// Warns about each plaintext URL, on which the TLS settings have no effect. `whom` is `client`
-    /// or `peer`.
-    pub fn warnings<'a>(&self, urls: impl Iterator<Item = &'a Url>, whom: &str) -> Vec<String> {
+    /// Warns about each plaintext URL, on which the TLS settings have no effect. `port_kind` is
+    /// `client` or `peer`.
+    pub fn warnings<'a>(
+        &self,
+        urls: impl Iterator<Item = &'a Url>,
+        port_kind: &str,
+    ) -> Vec<String> {
         let mut warnings = Vec::new();
         for url in urls.filter(|url| !url.is_secure()) {
             let url = &url.text;
             if self.has_files() {
                 warnings.push(format!(
                     "scheme is http or unix while key and cert files are present; ignoring key and \
-                     cert files for the {whom} URL {url}"
+                     cert files for the {port_kind} URL {url}"
                 ));
             }
             if self.client_cert_auth {
                 warnings.push(format!(
                     "scheme is http or unix while --{}client-cert-auth is enabled; ignoring client \
-                     cert auth for the {whom} URL {url}",
+                     cert auth for the {port_kind} URL {url}",
                     self.prefix
                 ));
             }

@@ -5,7 +5,7 @@
 //! converts it to JSON, so `yes` is true, keys are case-insensitive, and the last duplicate key
 //! wins.
 
-use crate::flags::{self, Flag, Given, Kind, Warning};
+use crate::flags::{self, ExplicitFlags, Flag, Kind, Warning};
 use crate::go_syntax::parse_uint;
 use crate::sources::ConfigError;
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
@@ -76,7 +76,7 @@ enum Node {
 /// # Errors
 ///
 /// Fails if the file is not a valid YAML map, or a value has the wrong shape.
-pub fn parse(text: &str) -> Result<Given, ConfigError> {
+pub fn parse(text: &str) -> Result<ExplicitFlags, ConfigError> {
     // Windows editors add a byte order mark. The parser would treat it as indentation and silently
     // end the document after the first key.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
@@ -84,7 +84,7 @@ pub fn parse(text: &str) -> Result<Given, ConfigError> {
     let node = first.map_or(Ok(Node::Null), Node::deserialize);
     let node = node.map_err(YamlError::Syntax)?;
 
-    let mut given = Given::default();
+    let mut given = ExplicitFlags::default();
     for (key, value) in entries(node, "the configuration file")? {
         let name = key.to_lowercase();
         let Some((_, prefix)) = SECTIONS.iter().find(|(section, _)| *section == name) else {
@@ -120,7 +120,7 @@ fn flag_in_section(prefix: &str, key: &str) -> String {
 }
 
 /// Sets the flag `name`. `key` is its spelling in the file, for messages.
-fn set(given: &mut Given, name: &str, key: &str, value: &Node) -> Result<(), YamlError> {
+fn set(given: &mut ExplicitFlags, name: &str, key: &str, value: &Node) -> Result<(), YamlError> {
     if matches!(value, Node::Null) {
         return Ok(());
     }
@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn rejects_non_map_yaml() {
-        assert_eq!(parse(""), Ok(Given::default()));
+        assert_eq!(parse(""), Ok(ExplicitFlags::default()));
         assert!(parse("- a\n- b\n").is_err());
         assert!(parse("name: [\n").is_err());
         assert!(parse("peer-transport-security: 3\n").is_err());

@@ -37,7 +37,7 @@ pub(crate) fn parse(command: Command) -> Result<Option<ArgMatches>, UsageError> 
     let name = command.get_name().to_string();
     let mut words = std::env::args_os();
     let program = words.next().unwrap_or_default();
-    let words = [vec![program], names_first(&command, words.collect())].concat();
+    let words = [vec![program], move_subcommands_first(&command, words.collect())].concat();
 
     let error = match command.try_get_matches_from(words) {
         Ok(matches) => return Ok(Some(matches)),
@@ -58,7 +58,7 @@ pub(crate) fn parse(command: Command) -> Result<Option<ArgMatches>, UsageError> 
 pub(crate) fn invoked_command(root: &Command) -> String {
     let mut command = root;
     let mut names = vec![root.get_name()];
-    for word in names_first(root, std::env::args_os().skip(1).collect()) {
+    for word in move_subcommands_first(root, std::env::args_os().skip(1).collect()) {
         let Some(inner) = subcommand(command, &word) else { break };
         command = inner;
         names.push(inner.get_name());
@@ -69,13 +69,13 @@ pub(crate) fn invoked_command(root: &Command) -> String {
 /// Makes a command and all its subcommands parse their arguments as Go's cobra and pflag do.
 pub(crate) fn go_style(command: Command) -> Command {
     command.args_override_self(true).mut_args(go_flag).mut_subcommands(|inner| {
-        go_style(inner).disable_help_subcommand(true).mut_subcommands(ignore_words)
+        go_style(inner).disable_help_subcommand(true).mut_subcommands(ignore_positionals)
     })
 }
 
 /// Makes a command without positional arguments, such as `lease list`, ignore any that it is given,
 /// as etcdctl does.
-fn ignore_words(command: Command) -> Command {
+fn ignore_positionals(command: Command) -> Command {
     if command.get_positionals().next().is_some() {
         return command;
     }
@@ -114,7 +114,7 @@ fn go_flag(arg: Arg) -> Arg {
 
 /// Moves subcommand names to the front, because clap recognizes a subcommand's flags only after its
 /// name. Names are located with cobra's algorithm (`Command.Find`).
-fn names_first(root: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
+fn move_subcommands_first(root: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
     let mut command = root;
     let mut names = Vec::new();
     // The flags that take no value.
@@ -226,7 +226,7 @@ mod tests {
             ("", ""),
         ] {
             let words = line.split(' ').filter(|word| !word.is_empty()).map(OsString::from);
-            let found = names_first(&program, words.collect());
+            let found = move_subcommands_first(&program, words.collect());
             assert_eq!(found.join(&OsString::from(" ")), expected);
         }
     }

@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn truncated_backup_hint_suggests_copying_again() {
-        let truncated = BboltError::Truncated { bytes: 9000, promised: 20480 };
+        let truncated = BboltError::Truncated { bytes: 9000, declared_bytes: 20480 };
         for defect in [BackupDefect::Database(truncated), BackupDefect::NoChecksum] {
             let error = BackupError::Invalid { path: "a.db".into(), defect: Box::new(defect) };
             let hint = for_error(&RestoreError::Backup(error)).unwrap();

@@ -73,7 +73,7 @@ pub trait Host: Send + Sync {
     /// # Errors
     /// Fails if the machine can't support the configuration, for example if a JWT key is unusable
     /// or `--statefulset` is used outside a pod.
-    fn fit(&self, server: ServerConfig) -> Result<ServerConfig, HostError>;
+    fn adjust_config(&self, server: ServerConfig) -> Result<ServerConfig, HostError>;
 
     /// Binds all sockets. Methods called after this one must not block on disk I/O.
     ///

@@ -217,7 +217,7 @@ async fn serve(
                 threads: None,
                 keepalive_interval: config.grpc_keepalive_interval,
                 keepalive_timeout: config.grpc_keepalive_timeout,
-                waits_until: clock.now() + config.flags.wait_cluster_ready_timeout,
+                ready_deadline: clock.now() + config.flags.wait_cluster_ready_timeout,
                 observes_process: ports.observes_process,
                 disk_monitor: Some(disk_monitor.clone()),
                 flight: reader,
@@ -251,7 +251,7 @@ async fn prepare(
         disk_monitor: Some(disk_monitor.clone()),
         ..ServerConfig::new(config)
     };
-    let server_config = host.fit(server_config).map_err(DaemonError::fatal)?;
+    let server_config = host.adjust_config(server_config).map_err(DaemonError::fatal)?;
 
     check_supported(&*env.disk, &server_config.data_dir).await?;
     Ok(server_config)
@@ -400,7 +400,7 @@ async fn run_until_signal(
     // and rejoins the cluster.
     if reason == Some(StopReason::Removed)
         && let Some(scaling) = &scaling
-        && scaling.is_wanted().await
+        && scaling.is_within_replica_count().await
     {
         let moved = scaling.move_data_aside().await;
         moved.map_err(|error| {

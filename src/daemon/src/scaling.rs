@@ -162,7 +162,7 @@ impl Scaling {
     }
 
     /// Whether this pod is known to be within the StatefulSet's replica count.
-    pub(super) async fn is_wanted(&self) -> bool {
+    pub(super) async fn is_within_replica_count(&self) -> bool {
         self.set.replicas().await.is_ok_and(|replicas| self.set.ordinal < replicas)
     }
 }

@@ -32,7 +32,7 @@ pub struct BlockAligner {
     /// The offset at which the last append ended. Its partial last block is at the buffer's start.
     end: Option<u64>,
     /// The blocks up to this offset have been written at least once.
-    touched: u64,
+    initialized_bytes: u64,
     /// Holds the write buffer, with one extra block so that the buffer can be aligned in memory.
     memory: Vec<u8>,
 }
@@ -44,7 +44,7 @@ impl BlockAligner {
         BlockAligner {
             file_bytes,
             end: None,
-            touched: 0,
+            initialized_bytes: 0,
             memory: vec![0; buffer_bytes + BLOCK_BYTES],
         }
     }
@@ -75,7 +75,7 @@ impl BlockAligner {
         }
 
         // A short append that reaches a never-written block also zeroes the blocks after it.
-        let needs_zeros = data.len() <= SHORT_BYTES && start + used as u64 > self.touched;
+        let needs_zeros = data.len() <= SHORT_BYTES && start + used as u64 > self.initialized_bytes;
         let length = if needs_zeros { space } else { used.next_multiple_of(BLOCK_BYTES) };
 
         let aligned = self.memory.as_ptr().align_offset(BLOCK_BYTES);
@@ -90,7 +90,7 @@ impl BlockAligner {
         // Keep the partial last block, which is the head of the next append.
         buffer.copy_within(used - used % BLOCK_BYTES..used, 0);
         self.end = Some(start + used as u64);
-        self.touched = self.touched.max(start + length as u64);
+        self.initialized_bytes = self.initialized_bytes.max(start + length as u64);
         Ok(true)
     }
 }

@@ -25,7 +25,7 @@ pub struct Pacer {
     /// When the current work started.
     started_at: MonotonicTime,
     /// The time spent working since the last pause.
-    worked: Duration,
+    work_time: Duration,
 }
 
 impl Pacer {
@@ -37,18 +37,18 @@ impl Pacer {
     /// Creates a pacer for more urgent work, which may run for `burst` before pausing.
     pub fn with_bursts(clock: Arc<dyn Clock>, burst: Duration) -> Pacer {
         let started_at = clock.now();
-        Pacer { clock, burst, started_at, worked: Duration::ZERO }
+        Pacer { clock, burst, started_at, work_time: Duration::ZERO }
     }
 
     /// Sleeps if the work has used up its time slice (`burst`), and otherwise only yields. Await it
     /// between two steps of the work, which should each be shorter than that slice.
     pub async fn pause(&mut self) {
-        self.worked += self.clock.now() - self.started_at;
-        if self.worked < self.burst {
+        self.work_time += self.clock.now() - self.started_at;
+        if self.work_time < self.burst {
             yield_now().await;
         } else {
-            let worked = std::mem::take(&mut self.worked);
-            self.clock.sleep(worked.clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            let work_time = std::mem::take(&mut self.work_time);
+            self.clock.sleep(work_time.clamp(PAUSE_MIN, PAUSE_MAX)).await;
         }
         self.started_at = self.clock.now();
     }
@@ -74,7 +74,7 @@ mod tests {
         assert!(pause.now_or_never().is_some());
 
         // No work has been done since the pause.
-        assert_eq!((pacer.started_at, pacer.worked), (clock.now(), Duration::ZERO));
+        assert_eq!((pacer.started_at, pacer.work_time), (clock.now(), Duration::ZERO));
     }
 
     #[test]

@@ -16,9 +16,9 @@ pub struct Passwords {
 
 impl Passwords {
     /// Creates a hasher. `cost` is the base-2 logarithm of the number of rounds (`--bcrypt-cost`).
-    /// Up to `at_once` passwords are hashed concurrently, and the rest wait.
-    pub fn new(cost: u32, at_once: usize) -> Passwords {
-        Passwords { cost, permits: Arc::new(Semaphore::new(at_once)) }
+    /// Up to `concurrency` passwords are hashed concurrently, and the rest wait.
+    pub fn new(cost: u32, concurrency: usize) -> Passwords {
+        Passwords { cost, permits: Arc::new(Semaphore::new(concurrency)) }
     }
 
     /// Hashes a password into the standard bcrypt string format, which etcd also reads.

@@ -24,9 +24,9 @@ use std::time::Duration;
 const PAUSE: Duration = Duration::from_secs(1);
 /// How long [`Resolver::any_resolves_to`] waits for a fresh lookup before it uses the cached
 /// result.
-const CONFIRMATION: Duration = Duration::from_millis(100);
+const FRESH_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 /// If a lookup hangs for this long, another is started. The delay doubles with each hung lookup.
-const HANGING: Duration = Duration::from_secs(5);
+const HUNG_LOOKUP_DELAY: Duration = Duration::from_secs(5);
 /// The minimum interval between log lines about a name.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The capacity of a cache. When it is full, the entry with the oldest lookup is evicted.
@@ -157,7 +157,7 @@ impl Resolver {
 
         // The name may now resolve to a different address, so wait briefly for a fresh result.
         let refreshed = entry.lookups.wait_for(|lookups| lookups.is_fresh(ended_before));
-        self.clock.within(CONFIRMATION, refreshed).await;
+        self.clock.within(FRESH_LOOKUP_TIMEOUT, refreshed).await;
 
         // A cached result is enough to accept, but rejecting requires a fresh one.
         let lookups = entry
@@ -223,7 +223,7 @@ impl<T> Lookups<T> {
         // Back off exponentially while earlier lookups still hang.
         let pause = match self.running {
             0 => PAUSE,
-            running => HANGING * 2_u32.saturating_pow(running - 1),
+            running => HUNG_LOOKUP_DELAY * 2_u32.saturating_pow(running - 1),
         };
         let is_due = self.last_started_at.is_none_or(|started_at| now - started_at >= pause);
         if is_due {

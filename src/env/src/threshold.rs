@@ -9,9 +9,9 @@ pub struct Threshold {
     /// A name that is unique across the server. That of a timeout, in milliseconds, ends in `-ms`.
     pub name: &'static str,
     /// The value used in production.
-    pub shipped: usize,
+    pub production: usize,
     /// The lowest value that the simulator uses.
-    pub least: usize,
+    pub min: usize,
 }
 
 type Choice = Box<dyn FnMut(&Threshold) -> usize>;
@@ -22,20 +22,20 @@ thread_local! {
 }
 
 impl Threshold {
-    /// A threshold that is `shipped` in the daemon, and no lower than `least` in the simulator.
-    pub const fn new(name: &'static str, shipped: usize, least: usize) -> Threshold {
-        Threshold { name, shipped, least }
+    /// A threshold that is `production` in the daemon, and no lower than `min` in the simulator.
+    pub const fn new(name: &'static str, production: usize, min: usize) -> Threshold {
+        Threshold { name, production, min }
     }
 
-    /// The value in effect: `shipped`, unless the simulator has chosen another.
+    /// The value in effect: `production`, unless the simulator has chosen another.
     #[inline]
     pub fn get(&self) -> usize {
         if !cfg!(madsim) {
-            return self.shipped;
+            return self.production;
         }
         CHOICE.with_borrow_mut(|choice| match choice {
             Some(choose) => choose(self),
-            None => self.shipped,
+            None => self.production,
         })
     }
 

@@ -16,7 +16,7 @@ const BLOCK_BYTES: usize = 4096;
 /// A multiple of every page size.
 const PAGE_BYTES_MAX: u64 = 64 << 10;
 /// The distance to the second page that `seems_cached` probes. It exceeds the usual read-ahead.
-const FAR_BYTES: u64 = 16 << 20;
+const PROBE_DISTANCE_BYTES: u64 = 16 << 20;
 
 /// Estimates whether the file's contents from `offset` onward are in the page cache. A wrong result
 /// affects only performance.
@@ -25,7 +25,7 @@ const FAR_BYTES: u64 = 16 << 20;
 /// `offset`.
 pub(crate) fn seems_cached(file: &File, offset: u64) -> bool {
     let left = file.metadata().map_or(0, |metadata| metadata.len().saturating_sub(offset));
-    has_page(file, offset) && has_page(file, offset + FAR_BYTES.min(left / 2))
+    has_page(file, offset) && has_page(file, offset + PROBE_DISTANCE_BYTES.min(left / 2))
 }
 
 /// Whether the page at `offset` is in the page cache. Uses `mincore`, because even a non-blocking
@@ -33,13 +33,13 @@ pub(crate) fn seems_cached(file: &File, offset: u64) -> bool {
 #[expect(unsafe_code, reason = "rustix lacks mincore")]
 fn has_page(file: &File, offset: u64) -> bool {
     let Ok(start) = libc::off_t::try_from(offset - offset % PAGE_BYTES_MAX) else { return false };
-    let anywhere = std::ptr::null_mut();
+    let address_hint = std::ptr::null_mut();
     let fd = file.as_raw_fd();
     let mut state = 0;
 
     // SAFETY: the one-page mapping is never accessed, and `state` has room for one page's status.
     unsafe {
-        let page = libc::mmap(anywhere, 1, libc::PROT_NONE, libc::MAP_SHARED, fd, start);
+        let page = libc::mmap(address_hint, 1, libc::PROT_NONE, libc::MAP_SHARED, fd, start);
         if page != libc::MAP_FAILED {
             libc::mincore(page, 1, &mut state);
             libc::munmap(page, 1);

@@ -29,9 +29,9 @@ struct Mailbox(Mutex<Lists>);
 #[derive(Default)]
 struct Lists {
     /// Outgoing wakeups, for tasks on other threads.
-    leaving: Vec<Arc<Sleeper>>,
+    outgoing: Vec<Arc<Sleeper>>,
     /// Incoming wakeups, for tasks on this thread.
-    arrived: Vec<Arc<Sleeper>>,
+    incoming: Vec<Arc<Sleeper>>,
     /// The waker of this thread's `relay` task, or `None` if that task has already been woken.
     relay: Option<Waker>,
 }
@@ -46,18 +46,18 @@ struct Sleeper {
 /// for as long as the thread does.
 pub async fn relay() {
     let mailbox = Arc::new(Mailbox::default());
-    MAILBOX.with(|here| here.replace(Some(mailbox.clone())));
+    MAILBOX.with(|current| current.replace(Some(mailbox.clone())));
     poll_fn(|cx| {
         let empty = Lists { relay: Some(cx.waker().clone()), ..Lists::default() };
-        let Lists { mut leaving, arrived, .. } = std::mem::replace(&mut *mailbox.lock(), empty);
+        let Lists { mut outgoing, incoming, .. } = std::mem::replace(&mut *mailbox.lock(), empty);
 
         // Send one batch to each thread that has tasks to wake.
-        while let Some(home) = leaving.first().map(|sleeper| sleeper.home.clone()) {
-            let batch = leaving.extract_if(.., |sleeper| Arc::ptr_eq(&sleeper.home, &home));
-            home.add(|lists| lists.arrived.extend(batch));
+        while let Some(home) = outgoing.first().map(|sleeper| sleeper.home.clone()) {
+            let batch = outgoing.extract_if(.., |sleeper| Arc::ptr_eq(&sleeper.home, &home));
+            home.add(|lists| lists.incoming.extend(batch));
         }
 
-        for sleeper in &arrived {
+        for sleeper in &incoming {
             sleeper.task.wake_by_ref();
         }
         Poll::Pending
@@ -74,7 +74,7 @@ pub fn batched<F: Future + Unpin>(mut work: F) -> impl Future<Output = F::Output
     poll_fn(move |cx| {
         // If this thread runs a relay, replace the task's waker by one that uses the mailboxes.
         if waker.is_none()
-            && let Some(home) = MAILBOX.with(|here| here.borrow().clone())
+            && let Some(home) = MAILBOX.with(|current| current.borrow().clone())
         {
             waker = Some(Waker::from(Arc::new(Sleeper { task: cx.waker().clone(), home })));
         }
@@ -106,9 +106,9 @@ impl Wake for Sleeper {
     fn wake(self: Arc<Sleeper>) {
         // Batch the wake-up if it comes from another thread that has a relay. Otherwise wake the
         // task directly. `try_with` fails in a thread that is exiting.
-        match MAILBOX.try_with(|here| here.borrow().clone()) {
-            Ok(Some(here)) if !Arc::ptr_eq(&here, &self.home) => {
-                here.add(|lists| lists.leaving.push(self));
+        match MAILBOX.try_with(|current| current.borrow().clone()) {
+            Ok(Some(current)) if !Arc::ptr_eq(&current, &self.home) => {
+                current.add(|lists| lists.outgoing.push(self));
             }
             Ok(_) | Err(_) => self.task.wake_by_ref(),
         }

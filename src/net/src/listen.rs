@@ -34,10 +34,10 @@ pub struct Accepted {
     pub may_have_tls: bool,
     /// Performs the TLS handshake, if any, without a timeout. The argument is whether to prefer
     /// HTTP/2 when the client offers both HTTP versions.
-    pub open: Box<dyn FnOnce(bool) -> Opening + Send>,
+    pub open: Box<dyn FnOnce(bool) -> OpenFuture + Send>,
 }
 
-type Opening = BoxFuture<'static, Result<Opened, Rejection>>;
+type OpenFuture = BoxFuture<'static, Result<Opened, Rejection>>;
 
 /// A connection that is ready for requests.
 pub struct Opened {

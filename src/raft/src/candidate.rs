@@ -23,7 +23,7 @@ use crate::state::{PreVoteRequest, Role, State};
 
 /// The maximum time a voter waits for the winner, in election timeouts. A local disk stall of
 /// several minutes says nothing about the other members' disks.
-const AWAITED_TIMEOUTS_MAX: u32 = 4;
+const WINNER_WAIT_TIMEOUTS_MAX: u32 = 4;
 
 impl State {
     /// Starts an election if this member is eligible. `transfer` marks a leadership transfer, which
@@ -51,10 +51,9 @@ impl State {
     /// Starts a pre-vote for the next term. Votes from a timed-out campaign in the current term are
     /// kept, because late ones may still complete a quorum (rule 3 above).
     fn become_pre_candidate(&mut self) {
-        let real_votes = match &mut self.role {
-            Role::Candidate { votes: real_votes, .. } | Role::PreCandidate { real_votes, .. } => {
-                std::mem::take(real_votes)
-            }
+        let last_campaign_votes = match &mut self.role {
+            Role::Candidate { votes: last_campaign_votes, .. }
+            | Role::PreCandidate { last_campaign_votes, .. } => std::mem::take(last_campaign_votes),
             Role::Follower { .. } | Role::Leader(_) => BTreeMap::new(),
         };
         self.leave_role();
@@ -62,7 +61,7 @@ impl State {
         // A pre-vote changes no persistent state, so this member can count its own pre-vote without
         // an fsync.
         let votes = BTreeMap::from([(self.id(), true)]);
-        self.role = Role::PreCandidate { votes, real_votes };
+        self.role = Role::PreCandidate { votes, last_campaign_votes };
         self.reset_election_timer();
         self.request_votes();
         self.count_votes();
@@ -128,17 +127,17 @@ impl State {
 
     /// Extends the wait for the winner by one tick while this member's vote is being fsynced, since
     /// other voters' fsyncs may take just as long.
-    pub(super) fn prolong_wait_for_winner(&mut self) {
-        if self.awaits_winner_ticks > 0 {
-            let ticks_max = self.config.election_ticks.saturating_mul(AWAITED_TIMEOUTS_MAX);
-            self.awaits_winner_ticks = ticks_max.min(self.awaits_winner_ticks + 1);
+    pub(super) fn extend_winner_wait(&mut self) {
+        if self.winner_wait_ticks > 0 {
+            let ticks_max = self.config.election_ticks.saturating_mul(WINNER_WAIT_TIMEOUTS_MAX);
+            self.winner_wait_ticks = ticks_max.min(self.winner_wait_ticks + 1);
         }
     }
 
     /// Whether this member's fsync was so slow that other voters' fsyncs may still be in progress.
     /// If so, it grants no pre-votes, even to the candidate it voted for.
     pub(super) fn awaits_slow_voters(&self) -> bool {
-        self.awaits_winner_ticks > self.config.election_ticks
+        self.winner_wait_ticks > self.config.election_ticks
     }
 
     /// Counts a vote in the current term, even if the campaign has since timed out into a pre-vote.
@@ -150,10 +149,12 @@ impl State {
                 self.count_votes();
             }
             // The pre-vote changed neither the term nor the log, so a late vote is still valid.
-            Role::PreCandidate { real_votes, .. } if real_votes.contains_key(&id) => {
-                real_votes.entry(from).or_insert(granted);
-                if matches!(tally(&self.conf.voters, real_votes), Tally::Won) {
-                    let votes = std::mem::take(real_votes);
+            Role::PreCandidate { last_campaign_votes, .. }
+                if last_campaign_votes.contains_key(&id) =>
+            {
+                last_campaign_votes.entry(from).or_insert(granted);
+                if matches!(tally(&self.conf.voters, last_campaign_votes), Tally::Won) {
+                    let votes = std::mem::take(last_campaign_votes);
                     self.role = Role::Candidate { votes, transfer: false };
                     self.become_leader();
                 }
@@ -196,7 +197,7 @@ impl State {
     /// Whether to ignore `candidate` because the leader is alive: either this member is the leader,
     /// or it has heard from the leader recently (thesis, section 4.2.3). A leader that campaigns
     /// must have stepped down, so it is not ignored.
-    pub(super) fn has_lease_against(&self, candidate: NodeId) -> bool {
+    pub(super) fn is_in_leader_lease(&self, candidate: NodeId) -> bool {
         let leader = self.leader();
         self.config.check_quorum
             && leader != 0
@@ -217,7 +218,7 @@ impl State {
         if self.awaits_slow_voters() {
             return;
         }
-        if self.awaits_winner_ticks > 0 && from != self.vote {
+        if self.winner_wait_ticks > 0 && from != self.vote {
             return;
         }
 
@@ -250,7 +251,7 @@ impl State {
             self.vote = from;
             // Start waiting for the winner (rule 2 above). The candidate resends its request while
             // this vote is being fsynced, and `max` keeps that from shortening a prolonged wait.
-            self.awaits_winner_ticks = self.awaits_winner_ticks.max(self.config.election_ticks / 2);
+            self.winner_wait_ticks = self.winner_wait_ticks.max(self.config.election_ticks / 2);
             self.election_elapsed = 0;
             self.send_after_write(from, Payload::VoteResponse { granted: true });
         } else {

@@ -15,7 +15,7 @@ use crate::message::{ConfChange, ConfState};
 impl ConfState {
     /// The configuration after `change`. An invalid change, such as removing the last voter, is
     /// ignored, so that every member gets the same result.
-    pub fn changed(&self, change: &ConfChange) -> ConfState {
+    pub fn with_change(&self, change: &ConfChange) -> ConfState {
         let mut conf = self.clone();
         match *change {
             ConfChange::AddVoter(node) => {
@@ -71,7 +71,7 @@ mod tests {
         ) {
             let mut conf = ConfState { voters: [1].into(), learners: [].into() };
             for change in changes {
-                let next = conf.changed(&change);
+                let next = conf.with_change(&change);
 
                 // Two majorities must overlap if their sizes add up to more than all the voters.
                 let union = conf.voters.union(&next.voters).count();

@@ -11,7 +11,7 @@ use crate::message::{
 use crate::progress::ProgressView;
 use crate::ready::{Ready, RoleKind, Write};
 use crate::state::{Config, Recovered, Role, State, VoteInFlight};
-use crate::step::{is_sane, is_term_neutral, is_wellformed};
+use crate::step::{is_plausible, is_term_neutral, is_wellformed};
 use crate::violation::Violation;
 
 /// One member of a Raft group. The core is sans-I/O: the driver calls its methods and processes the
@@ -50,7 +50,7 @@ impl RaftCore {
         if message.to != state.id() || message.from == state.id() || message.from == 0 {
             return;
         }
-        if !is_sane(&message) {
+        if !is_plausible(&message) {
             return state.report_violation(Violation::Malformed { from: message.from });
         }
 
@@ -117,7 +117,7 @@ impl RaftCore {
     /// Applies a membership change and returns the new configuration. The driver calls this for
     /// each valid ConfChange entry, before calling `applied` with the entry's index.
     pub fn apply_conf_change(&mut self, change: &ConfChange) -> ConfState {
-        self.state.conf = self.state.conf.changed(change);
+        self.state.conf = self.state.conf.with_change(change);
         self.persist_commit();
         self.state.conf_changed();
         self.state.conf.clone()
@@ -126,7 +126,7 @@ impl RaftCore {
     /// Persists the commit index without waiting for the next entry. Use this for entries that a
     /// restarted member must apply before it can find a leader, such as an address change.
     pub fn persist_commit(&mut self) {
-        self.state.conf_commit = self.state.log.commit();
+        self.state.commit_to_persist = self.state.log.commit();
     }
 
     /// Requests a read index for a linearizable read. The result arrives in `Ready::read_states`. A
@@ -249,8 +249,8 @@ impl RaftCore {
     /// Reports that `peer` is down: nothing is listening at its address. If it was the leader, this
     /// member campaigns before its election timeout expires. If it was chosen as the leader's
     /// successor, another voter is tried.
-    pub fn suspect(&mut self, peer: NodeId) {
-        self.state.suspect(peer);
+    pub fn report_peer_down(&mut self, peer: NodeId) {
+        self.state.report_peer_down(peer);
     }
 
     /// Sets a value that is mixed into recovery nonces. A VM revert rewinds the core's random
@@ -317,8 +317,8 @@ impl RaftCore {
     /// The next write updates the on-disk log to match.
     pub fn install_snapshot(&mut self, index: Index, term: Term, conf_state: ConfState) {
         let state = &mut self.state;
-        if state.log.contradicts(index, term) {
-            return state.diverged(state.leader());
+        if state.log.conflicts_with_committed(index, term) {
+            return state.halt_on_divergence(state.leader());
         }
 
         // The sender's term may have advanced since it offered the snapshot. Adopt that term, as
@@ -463,14 +463,14 @@ impl State {
     /// restarted without knowing that the new configuration is committed would request votes from
     /// the old voters, which may no longer exist.
     fn hard_state_due(&self) -> bool {
-        (self.term, self.vote) != (self.written.term, self.written.vote)
-            || self.written.commit < self.conf_commit
+        (self.term, self.vote) != (self.written_hard_state.term, self.written_hard_state.vote)
+            || self.written_hard_state.commit < self.commit_to_persist
             || self.loss != self.written_loss
     }
 
     /// Asserts the invariants documented on [`State`], and those of each follower's progress.
     fn assert_invariants(&self) {
-        let written = self.written;
+        let written = self.written_hard_state;
         let vote = (self.term, self.vote);
         let keeps_vote = self.term == written.term && [0, self.vote].contains(&written.vote);
         assert!(self.term > written.term || keeps_vote, "term and vote {vote:?} after {written:?}");
@@ -508,22 +508,26 @@ impl State {
         // writes.
         self.write_seq += 1;
         let seq = self.write_seq;
-        let (restart, entries) = self.log.start_write(seq);
+        let (reset_to, entries) = self.log.start_write(seq);
 
         // Include the hard state only if the write needs an fsync anyway.
         let hard = self.hard_state();
-        assert!(hard.term >= self.written.term, "writing {hard:?} after {:?}", self.written);
-        let needs_sync = due || restart.is_some() || !entries.is_empty();
-        let hard_state = (needs_sync && hard != self.written).then_some(hard);
+        assert!(
+            hard.term >= self.written_hard_state.term,
+            "writing {hard:?} after {:?}",
+            self.written_hard_state
+        );
+        let needs_sync = due || reset_to.is_some() || !entries.is_empty();
+        let hard_state = (needs_sync && hard != self.written_hard_state).then_some(hard);
         if let Some(hard) = hard_state {
-            self.written = hard;
+            self.written_hard_state = hard;
             self.votes_in_flight.push_back(VoteInFlight { seq, term: hard.term, vote: hard.vote });
         }
 
         let messages = std::mem::take(&mut self.outbox_after_write);
         let loss = (self.loss != self.written_loss).then_some(self.loss);
         self.written_loss = self.loss;
-        Some(Write { seq, restart, hard_state, loss, entries, messages })
+        Some(Write { seq, reset_to, hard_state, loss, entries, messages })
     }
 }
 

@@ -29,14 +29,14 @@ impl State {
             self.vote = 0;
         }
         self.role = Role::Follower { leader, reads: VecDeque::new() };
-        self.awaits_winner_ticks = 0;
+        self.winner_wait_ticks = 0;
         if leader != 0 || was_leader {
             self.reset_election_timer();
         }
     }
 
     /// Records `from` as this term's leader. Returns false if the term has a different leader.
-    fn follow(&mut self, from: NodeId) -> bool {
+    fn accept_leader(&mut self, from: NodeId) -> bool {
         match &self.role {
             Role::Follower { leader, .. } if *leader == from => {
                 self.election_elapsed = 0;
@@ -63,7 +63,7 @@ impl State {
         commit: Index,
         entries: Vec<Entry>,
     ) {
-        if !self.follow(from) {
+        if !self.accept_leader(from) {
             return;
         }
 
@@ -77,17 +77,17 @@ impl State {
                 self.respond_to_append(from, last, None);
             }
             Appended::Rejected => {
-                let (index, term) = self.log.last_not_above(prev.index, prev.term);
+                let (index, term) = self.log.find_conflict_by_term(prev.index, prev.term);
                 assert!(index <= prev.index, "hint {index} after the rejected {}", prev.index);
                 let hint = RejectHint { index, term: term.unwrap_or(0) };
                 self.respond_to_append(from, prev.index, Some(hint));
             }
-            Appended::Diverged => self.diverged(from),
+            Appended::Diverged => self.halt_on_divergence(from),
         }
     }
 
     /// Halts because `other`'s log conflicts with locally committed entries.
-    pub(super) fn diverged(&mut self, other: NodeId) {
+    pub(super) fn halt_on_divergence(&mut self, other: NodeId) {
         self.report_violation(Violation::Diverged { other, commit: self.log.commit() });
     }
 
@@ -100,12 +100,12 @@ impl State {
         read_seq: u64,
         matched: EntryId,
     ) {
-        if !self.follow(from) {
+        if !self.accept_leader(from) {
             return;
         }
         let is_term_known = matched.term != 0;
-        if is_term_known && self.log.contradicts(matched.index, matched.term) {
-            return self.diverged(from);
+        if is_term_known && self.log.conflicts_with_committed(matched.index, matched.term) {
+            return self.halt_on_divergence(from);
         }
 
         // If the log is missing an entry we acknowledged, the disk has lost data, perhaps by being
@@ -131,11 +131,11 @@ impl State {
 
     /// Passes the leader's snapshot offer to the driver, unless the log already covers it.
     pub(super) fn handle_snapshot(&mut self, from: NodeId, index: Index, term: Term) {
-        if !self.follow(from) {
+        if !self.accept_leader(from) {
             return;
         }
-        if self.log.contradicts(index, term) {
-            return self.diverged(from);
+        if self.log.conflicts_with_committed(index, term) {
+            return self.halt_on_divergence(from);
         }
 
         if index <= self.log.commit() || self.log.term(index) == Some(term) {
@@ -189,13 +189,13 @@ impl State {
     /// Handles a report that `peer` is down. If it is the leader, this member stops ignoring
     /// candidates and campaigns soon. A false report is harmless: the pre-vote fails as long as a
     /// quorum hears from the leader, and the next heartbeat makes this member a follower again.
-    pub(super) fn suspect(&mut self, peer: NodeId) {
+    pub(super) fn report_peer_down(&mut self, peer: NodeId) {
         self.follower_down(peer);
         if self.leader() != peer || peer == self.id() {
             return;
         }
 
-        // Expire the leader's lease (see `has_lease_against`). If it has already expired, a
+        // Expire the leader's lease (see `is_in_leader_lease`). If it has already expired, a
         // campaign is already scheduled.
         if self.election_elapsed < self.config.election_ticks {
             self.election_elapsed = self.config.election_ticks;
@@ -250,10 +250,10 @@ impl State {
 
         // An election may be waiting for this member's disk; see the `candidate` module.
         if self.leader() == 0 && self.is_vote_unsynced() {
-            self.prolong_wait_for_winner();
+            self.extend_winner_wait();
             return;
         }
-        self.awaits_winner_ticks = self.awaits_winner_ticks.saturating_sub(1);
+        self.winner_wait_ticks = self.winner_wait_ticks.saturating_sub(1);
         if self.awaits_slow_voters() {
             return;
         }

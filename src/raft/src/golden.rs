@@ -184,7 +184,7 @@ impl Group {
             }
             if let Some(write) = ready.write {
                 let mut text = format!("{id} writes #{}", write.seq);
-                if let Some((index, term)) = write.restart {
+                if let Some((index, term)) = write.reset_to {
                     write!(text, " restart after {index}/{term}").unwrap();
                 }
                 if let Some(HardState { term, vote, commit }) = write.hard_state {
@@ -237,7 +237,7 @@ impl Group {
         let node = self.node(id);
         let Some(write) = node.writes.pop_front() else { return false };
         let durable = &mut node.durable;
-        if let Some((index, term)) = write.restart {
+        if let Some((index, term)) = write.reset_to {
             durable.entries.clear();
             (durable.snapshot_index, durable.snapshot_term) = (index, term);
         }
@@ -417,7 +417,7 @@ impl goldenscript::Runner for Group {
             Command::Timeout(id, member, ms) => {
                 self.call(id, |core| core.report_election_timeout(member, ms))
             }
-            Command::Suspect(id, peer) => self.call(id, |core| core.suspect(peer)),
+            Command::Suspect(id, peer) => self.call(id, |core| core.report_peer_down(peer)),
         }
         Ok(std::mem::take(&mut self.out))
     }

@@ -10,7 +10,7 @@ use crate::message::{
     ConfState, Entry, EntryKind, Index, Loss, Message, NodeId, Payload, RejectHint,
 };
 use crate::progress::{Progress, ProgressState, RecoveryEntry};
-use crate::quorum::{agreed, majority};
+use crate::quorum::{majority, majority_value};
 use crate::read_index::{ReadQueue, Waiting};
 use crate::state::{Config, Leader, Role, State};
 use crate::violation::Violation;
@@ -80,7 +80,7 @@ impl State {
         let mut progress = BTreeMap::new();
         for &peer in self.conf.voters.iter().chain(&self.conf.learners) {
             if peer != self.id() {
-                progress.insert(peer, fresh_progress(last + 1, &self.config));
+                progress.insert(peer, new_progress(last + 1, &self.config));
             }
         }
 
@@ -95,7 +95,7 @@ impl State {
             tried_transferees: Vec::new(),
             transfer_started_at: 0,
             reads: ReadQueue::default(),
-            dirty: true,
+            needs_flush: true,
             scratch: Vec::new(),
         }));
         self.election_elapsed = 0;
@@ -110,7 +110,7 @@ impl State {
         let Role::Leader(leader) = &mut self.role else {
             panic!("{:?} appends its own entry {index}", self.soft_state());
         };
-        leader.dirty = true;
+        leader.needs_flush = true;
         self.log.push(Entry { term: self.term, index, kind, data });
     }
 
@@ -178,11 +178,11 @@ impl State {
         let Leader { progress, scratch, .. } = &mut **leader;
         scratch.clear();
         scratch.extend(conf.voters.iter().map(|voter| match progress.get(voter) {
-            Some(progress) => progress.counted,
+            Some(progress) => progress.matched_for_commit,
             None if *voter == id => log.persisted(),
             None => 0,
         }));
-        let index = agreed(scratch);
+        let index = majority_value(scratch);
 
         let before = log.commit();
         if index <= before || log.term(index) != Some(*term) {
@@ -196,7 +196,7 @@ impl State {
             let bytes = log.entry(committed).map_or(0, |entry| entry.data.len());
             leader.uncommitted_bytes = leader.uncommitted_bytes.saturating_sub(bytes);
         }
-        leader.dirty = true;
+        leader.needs_flush = true;
     }
 
     /// Updates a follower's progress and advances the commit index. `index` is the last accepted
@@ -214,12 +214,12 @@ impl State {
         progress.recent_active = true;
         progress.is_recovering = is_recovering;
         progress.responded_at = Some(*ticks);
-        leader.dirty = true;
+        leader.needs_flush = true;
 
         // On rejection, back up to the last entry at which the logs may still match.
         if let Some(hint) = reject {
             let agreement =
-                if hint.index > 0 { log.last_not_above(hint.index, hint.term).0 } else { 0 };
+                if hint.index > 0 { log.find_conflict_by_term(hint.index, hint.term).0 } else { 0 };
             progress.rejected(index, agreement);
             return;
         }
@@ -232,9 +232,9 @@ impl State {
 
         // A recovering follower receives entries as usual but does not count toward the quorum.
         progress.accepted(index);
-        let advanced = index > progress.counted && !is_recovering;
+        let advanced = index > progress.matched_for_commit && !is_recovering;
         if advanced {
-            progress.counted = index;
+            progress.matched_for_commit = index;
         }
 
         // An acknowledgment may end probing or the wait for a snapshot. A delayed one, below
@@ -267,7 +267,7 @@ impl State {
         progress.acked_heartbeat(log.last_index());
         progress.is_recovering = false;
         progress.responded_at = Some(*ticks);
-        leader.dirty = true;
+        leader.needs_flush = true;
 
         if read_seq > progress.read_seq && read_seq <= leader.reads.seq() {
             progress.read_seq = read_seq;
@@ -282,7 +282,7 @@ impl State {
     /// Handles a `Recover` request from a follower that lost entries. For each new recovery
     /// attempt, the leader resets the follower's progress and appends an empty entry. Returns that
     /// entry's index.
-    pub(super) fn follower_recovers(
+    pub(super) fn handle_follower_recovery(
         &mut self,
         from: NodeId,
         nonce: u64,
@@ -296,7 +296,7 @@ impl State {
 
         let is_new_attempt = progress.recovery.is_none_or(|entry| entry.nonce != nonce);
         if is_new_attempt {
-            *progress = fresh_progress(last + 1, config);
+            *progress = new_progress(last + 1, config);
             progress.recovery = Some(RecoveryEntry { nonce, index: last + 1 });
         }
         let index = progress.recovery.map(|entry| entry.index);
@@ -305,7 +305,7 @@ impl State {
         progress.acked_heartbeat(last);
         progress.is_recovering = loss == Loss::Unknown;
         progress.responded_at = Some(*ticks);
-        leader.dirty = true;
+        leader.needs_flush = true;
 
         if is_new_attempt {
             self.append_entry(EntryKind::Normal, Bytes::new());
@@ -318,7 +318,7 @@ impl State {
         let since = self.ticks;
         let Role::Leader(leader) = &mut self.role else { return };
         leader.reads.push(Waiting { from, ctx, since });
-        leader.dirty = true;
+        leader.needs_flush = true;
     }
 
     /// Starts a ReadIndex round for the pending reads, once an entry from this term is committed.
@@ -346,7 +346,7 @@ impl State {
             None => 0,
         }));
 
-        for (read, index) in reads.confirm(agreed(scratch)) {
+        for (read, index) in reads.confirm(majority_value(scratch)) {
             self.respond_to_read(read.from, read.ctx, index);
         }
     }
@@ -376,7 +376,7 @@ impl State {
         if heartbeat_due {
             leader.heartbeat_elapsed = 0;
             for progress in leader.progress.values_mut() {
-                progress.has_checked_for_loss = false;
+                progress.has_scheduled_empty_append = false;
             }
         }
 
@@ -409,9 +409,9 @@ impl State {
                 leader.tried_transferees.clear();
 
                 for progress in leader.progress.values_mut() {
-                    progress.renew_offer();
+                    progress.resend_snapshot_offer();
                 }
-                leader.dirty = true;
+                leader.needs_flush = true;
             }
         }
 
@@ -456,7 +456,7 @@ impl State {
         }
 
         leader.transfer_to = target;
-        leader.dirty = true;
+        leader.needs_flush = true;
         // Give the target a full election timeout.
         self.election_elapsed = 0;
         self.send_timeout_now_if_caught_up(target);
@@ -482,7 +482,7 @@ impl State {
         leader.tried_transferees.push(transferee);
         leader.transfer_started_at = *ticks;
         leader.transfer_to = transferee;
-        leader.dirty = true;
+        leader.needs_flush = true;
         self.send_timeout_now_if_caught_up(transferee);
     }
 
@@ -534,7 +534,7 @@ impl State {
     /// Tells the target to campaign, once the target has the whole log on disk.
     fn send_timeout_now_if_caught_up(&mut self, peer: NodeId) {
         let State { role: Role::Leader(leader), log, .. } = self else { return };
-        let matched = leader.progress.get(&peer).map_or(0, |progress| progress.counted);
+        let matched = leader.progress.get(&peer).map_or(0, |progress| progress.matched_for_commit);
         if leader.transfer_to == peer && matched == log.last_index() {
             self.send(peer, Payload::TimeoutNow);
         }
@@ -575,7 +575,7 @@ impl State {
         leader.progress.retain(|peer, _| conf.contains(*peer));
         for &peer in conf.voters.iter().chain(&conf.learners).filter(|peer| **peer != id) {
             leader.progress.entry(peer).or_insert_with(|| {
-                let mut progress = fresh_progress(log.last_index() + 1, config);
+                let mut progress = new_progress(log.last_index() + 1, config);
                 // Give a new member time to respond before treating it as inactive.
                 progress.recent_active = true;
                 progress
@@ -584,20 +584,20 @@ impl State {
         if !conf.voters.contains(&leader.transfer_to) {
             leader.transfer_to = 0;
         }
-        leader.dirty = true;
+        leader.needs_flush = true;
 
         // If the quorum has shrunk, the existing acknowledgments may now be sufficient.
         self.advance_commit();
         self.confirm_reads();
         if removed {
-            self.resign();
+            self.step_down_after_removal();
         }
     }
 
     /// Gives up leadership after this member was removed. It no longer counts itself toward quorums
     /// or accepts proposals, but it attempts a transfer before stepping down: the others may not
     /// know of the removal yet and could still need its vote, or entries that only it has.
-    fn resign(&mut self) {
+    fn step_down_after_removal(&mut self) {
         if self.transfer_to_best_voter().is_err() {
             self.become_follower(self.term, 0);
         }
@@ -610,7 +610,7 @@ impl State {
         if progress.state == ProgressState::Replicate {
             // The pipelined messages were probably lost.
             progress.become_probe();
-            leader.dirty = true;
+            leader.needs_flush = true;
         }
     }
 
@@ -618,13 +618,13 @@ impl State {
         let Role::Leader(leader) = &mut self.role else { return };
         if let Some(progress) = leader.progress.get_mut(&peer) {
             progress.snapshot_ended(ok);
-            leader.dirty = true;
+            leader.needs_flush = true;
         }
     }
 
     /// Whether `flush` may have something to send.
     pub(super) fn wants_flush(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.dirty)
+        matches!(&self.role, Role::Leader(leader) if leader.needs_flush)
     }
 
     /// Starts a ReadIndex round for the pending reads and sends each follower as much as flow
@@ -640,7 +640,7 @@ impl State {
         let State { role: Role::Leader(leader), log, conf, config, outbox, .. } = self else {
             return;
         };
-        leader.dirty = false;
+        leader.needs_flush = false;
         for (&to, progress) in &mut leader.progress {
             while let Some(payload) = next_message(progress, log, conf, config) {
                 outbox.push(Message { from, to, term, payload });
@@ -649,7 +649,7 @@ impl State {
     }
 }
 
-fn fresh_progress(next: Index, config: &Config) -> Progress {
+fn new_progress(next: Index, config: &Config) -> Progress {
     Progress::new(next, config.max_inflight_messages, config.max_inflight_bytes)
 }
 
@@ -667,13 +667,13 @@ fn next_message(
 
     // Probes and commit index updates are sent even if there are no entries.
     let send_if_empty = match progress.state {
-        ProgressState::Snapshot { .. } if progress.send_empty => {
+        ProgressState::Snapshot { .. } if progress.needs_empty_append => {
             return offer_snapshot(progress, log, conf);
         }
         ProgressState::Snapshot { .. } | ProgressState::Probe { sent: true } => return None,
         ProgressState::Probe { sent: false } => true,
         ProgressState::Replicate => {
-            progress.send_empty || progress.sent_commit < commit.min(prev_index)
+            progress.needs_empty_append || progress.sent_commit < commit.min(prev_index)
         }
     };
     let paused = progress.is_paused();
@@ -687,28 +687,29 @@ fn next_message(
     };
 
     // The first probe may just be slow, so do not resend its entries.
-    let is_repeated_probe = progress.send_empty && progress.state != ProgressState::Replicate;
+    let is_repeated_probe =
+        progress.needs_empty_append && progress.state != ProgressState::Replicate;
     let entries = if paused || is_repeated_probe {
         Vec::new()
     } else {
         log.slice(progress.next, last, config.max_append_bytes)
     };
 
-    let only_commit_is_new = entries.is_empty() && !progress.send_empty;
+    let only_commit_is_new = entries.is_empty() && !progress.needs_empty_append;
     if only_commit_is_new && progress.state == ProgressState::Replicate {
         return commit_notice(progress, log, commit.min(prev_index));
     }
 
     let bytes = entries.iter().map(Entry::size_bytes).sum();
     let sent_commit = commit.min(prev_index + entries.len() as u64);
-    progress.sent(entries.len(), bytes, sent_commit);
+    progress.record_sent(entries.len(), bytes, sent_commit);
     Some(Payload::Append { prev_index, prev_term, commit, entries })
 }
 
 /// Sends the commit index to a caught-up follower. There is no response: if the message is lost,
 /// the next heartbeat carries the commit index again.
 fn commit_notice(progress: &mut Progress, log: &Log, index: Index) -> Option<Payload> {
-    progress.sent(0, 0, index);
+    progress.record_sent(0, 0, index);
     log.term(index).map(|term| Payload::Committed { index, term })
 }
 

@@ -71,7 +71,7 @@ pub(crate) struct Log {
     unwritten: Index,
     in_flight: VecDeque<InFlight>,
     /// Whether the next write must reset the on-disk log to start after `snapshot_index`.
-    restart_due: bool,
+    reset_due: bool,
     /// Indexes of the ConfChange entries after `applied`, in ascending order.
     conf_changes: VecDeque<Index>,
 }
@@ -94,7 +94,7 @@ impl Log {
         let conflict = entries
             .iter()
             .any(|entry| entry.index == snapshot_index && entry.term != snapshot_term);
-        let behind = entries.last().map_or(0, |last| last.index) < snapshot_index;
+        let is_behind_snapshot = entries.last().map_or(0, |last| last.index) < snapshot_index;
 
         let mut kept = VecDeque::with_capacity(entries.len());
         for entry in entries {
@@ -117,7 +117,7 @@ impl Log {
             persisted: 0,
             unwritten: 0,
             in_flight: VecDeque::new(),
-            restart_due: conflict || behind,
+            reset_due: conflict || is_behind_snapshot,
             conf_changes: VecDeque::new(),
         };
         let last = log.last_index();
@@ -226,7 +226,7 @@ impl Log {
     ///
     /// All entries between that index and `index` have a higher term, so they can't match a log
     /// that has `term` at `index`. Both sides may skip them (paper, end of section 5.3).
-    pub(crate) fn last_not_above(&self, index: Index, term: Term) -> (Index, Option<Term>) {
+    pub(crate) fn find_conflict_by_term(&self, index: Index, term: Term) -> (Index, Option<Term>) {
         let index = index.min(self.last_index());
         if index <= self.snapshot_index {
             return (index, self.term(index));
@@ -240,7 +240,7 @@ impl Log {
     }
 
     /// Whether an entry with `term` at `index` conflicts with the committed log.
-    pub(crate) fn contradicts(&self, index: Index, term: Term) -> bool {
+    pub(crate) fn conflicts_with_committed(&self, index: Index, term: Term) -> bool {
         if index > self.commit {
             return false;
         }
@@ -276,8 +276,8 @@ impl Log {
         entries: Vec<Entry>,
     ) -> Appended {
         let last_sent = prev_index + entries.len() as u64;
-        if self.contradicts(prev_index, prev_term)
-            || entries.iter().any(|entry| self.contradicts(entry.index, entry.term))
+        if self.conflicts_with_committed(prev_index, prev_term)
+            || entries.iter().any(|entry| self.conflicts_with_committed(entry.index, entry.term))
         {
             return Appended::Diverged;
         }
@@ -286,8 +286,8 @@ impl Log {
             return Appended::Matched(self.commit);
         }
 
-        // Below the commit index, `contradicts` has already checked `prev_index`, which may be
-        // compacted.
+        // Below the commit index, `conflicts_with_committed` has already checked `prev_index`,
+        // which may be compacted.
         if prev_index >= self.commit && self.term(prev_index) != Some(prev_term) {
             return Appended::Rejected;
         }
@@ -315,7 +315,7 @@ impl Log {
         self.unapplied_bytes -= self.bytes_between(index - 1, self.last_index());
         self.remove((index - self.first_index()) as usize..);
         self.unwritten = self.unwritten.min(index);
-        self.void_writes_after(index - 1);
+        self.invalidate_writes_after(index - 1);
         while self.conf_changes.back().is_some_and(|change| *change >= index) {
             self.conf_changes.pop_back();
         }
@@ -345,7 +345,7 @@ impl Log {
     }
 
     /// Stops treating entries after `index` as durable, even once in-flight writes complete.
-    fn void_writes_after(&mut self, index: Index) {
+    fn invalidate_writes_after(&mut self, index: Index) {
         self.persisted = self.persisted.min(index);
         for write in &mut self.in_flight {
             write.last = write.last.min(index);
@@ -386,7 +386,7 @@ impl Log {
     }
 
     pub(crate) fn has_unwritten(&self) -> bool {
-        self.unwritten <= self.last_index() || self.restart_due
+        self.unwritten <= self.last_index() || self.reset_due
     }
 
     pub(crate) fn has_writes_in_flight(&self) -> bool {
@@ -404,9 +404,9 @@ impl Log {
         self.unwritten = self.last_index() + 1;
         self.in_flight.push_back(InFlight { seq, last });
 
-        let restart = self.restart_due.then_some((self.snapshot_index, self.snapshot_term));
-        self.restart_due = false;
-        (restart, entries)
+        let reset_to = self.reset_due.then_some((self.snapshot_index, self.snapshot_term));
+        self.reset_due = false;
+        (reset_to, entries)
     }
 
     /// Marks write `seq` and all earlier writes as durable.
@@ -417,17 +417,17 @@ impl Log {
     }
 
     /// The last entry that may be handed out: it must be both committed and locally durable.
-    fn applicable(&self) -> Index {
+    fn last_applicable_index(&self) -> Index {
         self.commit.min(self.persisted)
     }
 
     pub(crate) fn has_applicable(&self) -> bool {
-        self.dispatched < self.applicable()
+        self.dispatched < self.last_applicable_index()
     }
 
     /// Hands out committed entries to apply, each exactly once.
     pub(crate) fn take_applicable(&mut self, bytes_max: usize) -> Vec<Entry> {
-        let entries = self.slice(self.dispatched + 1, self.applicable(), bytes_max);
+        let entries = self.slice(self.dispatched + 1, self.last_applicable_index(), bytes_max);
         if let Some(last) = entries.last() {
             self.dispatched = last.index;
         }
@@ -505,9 +505,9 @@ impl Log {
         if matches && self.unwritten > index {
             self.persisted = self.persisted.max(index);
         } else {
-            self.restart_due = true;
+            self.reset_due = true;
             self.unwritten = index + 1;
-            self.void_writes_after(0);
+            self.invalidate_writes_after(0);
             self.persisted = index;
         }
 
@@ -582,7 +582,7 @@ mod tests {
         }
 
         /// The length of the common prefix of the on-disk and in-memory logs.
-        fn agreed(&self) -> u64 {
+        fn common_prefix_len(&self) -> u64 {
             self.terms.iter().zip(&self.disk).take_while(|(a, b)| a == b).count() as u64
         }
     }
@@ -642,7 +642,7 @@ mod tests {
                     Op::Sync => {}
                 }
                 prop_assert_eq!(log.last_index(), model.terms.len() as u64);
-                prop_assert!(log.persisted() <= model.agreed());
+                prop_assert!(log.persisted() <= model.common_prefix_len());
 
                 // Once everything is written and fsynced, the whole log must count as durable.
                 if synced == written && log.unwritten == log.last_index() + 1 {
@@ -667,7 +667,7 @@ mod tests {
             while walk > snapshot && log.term(walk).is_some_and(|known| known > term) {
                 walk -= 1;
             }
-            prop_assert_eq!(log.last_not_above(index, term), (walk, log.term(walk)));
+            prop_assert_eq!(log.find_conflict_by_term(index, term), (walk, log.term(walk)));
         }
     }
 }

@@ -80,7 +80,7 @@ pub(crate) struct Progress {
     /// The last entry that the follower has acknowledged (`matchIndex` in the paper).
     pub(crate) matched: Index,
     /// The last index that counts toward commit. Trails `matched` while the follower is recovering.
-    pub(crate) counted: Index,
+    pub(crate) matched_for_commit: Index,
     /// Whether the follower's last message reported `Loss::Unknown`.
     pub(crate) is_recovering: bool,
     /// The nonce of the follower's last `Recover`, and the entry that was appended for it.
@@ -99,10 +99,10 @@ pub(crate) struct Progress {
     pub(crate) sent_commit: Index,
     /// Send an append even if it is empty: the response shows whether a message was lost. In
     /// `Snapshot`, it repeats the offer instead.
-    pub(crate) send_empty: bool,
-    /// A heartbeat response has already set `send_empty` in this heartbeat interval. This refers
-    /// to message loss, not to a `Loss`.
-    pub(crate) has_checked_for_loss: bool,
+    pub(crate) needs_empty_append: bool,
+    /// A heartbeat response has already set `needs_empty_append` in this heartbeat interval. This
+    /// refers to message loss, not to a `Loss`.
+    pub(crate) has_scheduled_empty_append: bool,
     inflights: Inflights,
     inflight_messages_max: usize,
     inflight_bytes_max: usize,
@@ -112,7 +112,7 @@ impl Progress {
     pub(crate) fn new(next: Index, messages_max: usize, bytes_max: usize) -> Progress {
         Progress {
             matched: 0,
-            counted: 0,
+            matched_for_commit: 0,
             is_recovering: false,
             recovery: None,
             next,
@@ -121,8 +121,8 @@ impl Progress {
             responded_at: None,
             read_seq: 0,
             sent_commit: 0,
-            send_empty: false,
-            has_checked_for_loss: false,
+            needs_empty_append: false,
+            has_scheduled_empty_append: false,
             inflights: Inflights::default(),
             inflight_messages_max: messages_max.max(1),
             inflight_bytes_max: bytes_max.max(1),
@@ -139,10 +139,10 @@ impl Progress {
         debug_assert_eq!(*bytes, messages.iter().map(|message| message.bytes).sum::<usize>());
     }
 
-    fn enter(&mut self, state: ProgressState) {
+    fn reset_state(&mut self, state: ProgressState) {
         self.inflights.clear();
         self.state = state;
-        self.send_empty = false;
+        self.needs_empty_append = false;
         // In-flight messages may have been lost, along with the commit indexes that they carried.
         self.sent_commit = self.sent_commit.min(self.matched);
     }
@@ -155,17 +155,17 @@ impl Progress {
             ProgressState::Snapshot { pending } => pending + 1,
             ProgressState::Probe { .. } | ProgressState::Replicate => 0,
         };
-        self.enter(ProgressState::Probe { sent: false });
+        self.reset_state(ProgressState::Probe { sent: false });
         self.next = after_snapshot.max(self.matched + 1);
     }
 
     pub(crate) fn become_replicate(&mut self) {
-        self.enter(ProgressState::Replicate);
+        self.reset_state(ProgressState::Replicate);
         self.next = self.matched + 1;
     }
 
     pub(crate) fn become_snapshot(&mut self, pending: Index) {
-        self.enter(ProgressState::Snapshot { pending });
+        self.reset_state(ProgressState::Snapshot { pending });
     }
 
     /// Records the end of a snapshot transfer. Appends stay paused until the follower next
@@ -206,11 +206,11 @@ impl Progress {
     }
 
     /// Records a sent append with `count` entries totaling `bytes`, and its commit index.
-    pub(crate) fn sent(&mut self, count: usize, bytes: usize, commit: Index) {
+    pub(crate) fn record_sent(&mut self, count: usize, bytes: usize, commit: Index) {
         assert!(self.matched < self.next, "sending what is acknowledged: {self:?}");
         assert!(count == 0 || !self.is_paused(), "{count} entries while paused: {self:?}");
 
-        self.send_empty = false;
+        self.needs_empty_append = false;
         self.sent_commit = self.sent_commit.max(commit);
         match &mut self.state {
             ProgressState::Probe { sent } => *sent = true,
@@ -264,25 +264,27 @@ impl Progress {
     /// slow link.
     pub(crate) fn acked_heartbeat(&mut self, last_index: Index) {
         self.recent_active = true;
-        if self.has_checked_for_loss {
+        if self.has_scheduled_empty_append {
             return;
         }
 
         match &mut self.state {
             ProgressState::Probe { sent } => {
                 *sent = false;
-                self.send_empty = true;
+                self.needs_empty_append = true;
             }
-            ProgressState::Replicate => self.send_empty = self.counted < last_index,
+            ProgressState::Replicate => {
+                self.needs_empty_append = self.matched_for_commit < last_index
+            }
             ProgressState::Snapshot { .. } => {}
         }
-        self.has_checked_for_loss = self.send_empty;
+        self.has_scheduled_empty_append = self.needs_empty_append;
     }
 
     /// Resends the snapshot offer after an election timeout, in case it or its response was lost.
-    pub(crate) fn renew_offer(&mut self) {
+    pub(crate) fn resend_snapshot_offer(&mut self) {
         if let ProgressState::Snapshot { .. } = self.state {
-            self.send_empty = true;
+            self.needs_empty_append = true;
         }
     }
 }
@@ -365,7 +367,7 @@ mod tests {
                 let before = progress.matched;
                 match op {
                     Op::Send { count, bytes } if !progress.is_paused() => {
-                        progress.sent(count, bytes, 0);
+                        progress.record_sent(count, bytes, 0);
                         if progress.state == ProgressState::Replicate && count > 0 {
                             model.push((progress.next - 1, bytes));
                         }

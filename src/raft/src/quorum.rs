@@ -12,7 +12,7 @@ pub fn majority(voters: usize) -> usize {
 /// The highest value that a majority has reached, given one value for each voter.
 ///
 /// Sorts `values` in place. Returns 0 if there are no voters.
-pub(crate) fn agreed(values: &mut [u64]) -> u64 {
+pub(crate) fn majority_value(values: &mut [u64]) -> u64 {
     if values.is_empty() {
         return 0;
     }
@@ -37,10 +37,10 @@ pub(crate) fn tally(voters: &BTreeSet<NodeId>, votes: &BTreeMap<NodeId, bool>) -
     }
     let granted = voters.iter().filter(|voter| votes.get(voter) == Some(&true)).count();
     let rejected = voters.iter().filter(|voter| votes.get(voter) == Some(&false)).count();
-    let needed = majority(voters.len());
-    if granted >= needed {
+    let votes_needed = majority(voters.len());
+    if granted >= votes_needed {
         Tally::Won
-    } else if voters.len() - rejected < needed {
+    } else if voters.len() - rejected < votes_needed {
         Tally::Lost
     } else {
         Tally::Pending
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     /// A brute-force reference: for each value, counts the voters that have reached it.
-    fn agreed_by_counting(values: &[u64]) -> u64 {
+    fn majority_value_by_counting(values: &[u64]) -> u64 {
         let reached = |value: u64| values.iter().filter(|v| **v >= value).count();
         let quorum = values.len() / 2 + 1;
         values.iter().copied().filter(|v| reached(*v) >= quorum).max().unwrap_or(0)
@@ -63,8 +63,8 @@ mod tests {
     proptest! {
         #[test]
         fn agreed_matches_brute_force(mut values in prop::collection::vec(0u64..20, 0..9)) {
-            let expected = agreed_by_counting(&values);
-            prop_assert_eq!(agreed(&mut values), expected);
+            let expected = majority_value_by_counting(&values);
+            prop_assert_eq!(majority_value(&mut values), expected);
         }
 
         #[test]

@@ -69,11 +69,11 @@ impl ReadQueue {
     /// each with its read index.
     pub(crate) fn confirm(&mut self, seq: u64) -> Vec<(Waiting, Index)> {
         assert!(seq <= self.seq, "round {seq} confirmed, but the newest is {}", self.seq);
-        let mut served = Vec::new();
+        let mut confirmed = Vec::new();
         while let Some(round) = self.rounds.pop_front_if(|round| round.seq <= seq) {
-            served.extend(round.reads.into_iter().map(|read| (read, round.index)));
+            confirmed.extend(round.reads.into_iter().map(|read| (read, round.index)));
         }
-        served
+        confirmed
     }
 
     /// Removes and returns the reads that arrived at or before `tick`, for the leader to reject.

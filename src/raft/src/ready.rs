@@ -65,7 +65,7 @@ pub struct Write {
     pub seq: u64,
     /// If set, discard all entries on disk, and continue the log after this index and term. This
     /// follows the installation of a snapshot that the old log does not reach or match.
-    pub restart: Option<(Index, Term)>,
+    pub reset_to: Option<(Index, Term)>,
     /// The new term, vote and commit index. `None` if they need not be written.
     pub hard_state: Option<HardState>,
     /// The new loss, if it has changed. It must not become durable before `hard_state`.
@@ -80,7 +80,7 @@ pub struct Write {
 impl Write {
     /// Returns `true` if there is nothing to persist.
     pub fn is_empty(&self) -> bool {
-        self.restart.is_none()
+        self.reset_to.is_none()
             && self.hard_state.is_none()
             && self.loss.is_none()
             && self.entries.is_empty()
@@ -96,7 +96,7 @@ impl Write {
 ///    implies durability. A leader may send an append before its own fsync because it counts itself
 ///    only after `persisted`.
 /// 2. `write` goes to stable storage, in `seq` order. Several writes may share one fsync (group
-///    commit). Within a write, `restart` comes first, then `hard_state` and `entries`. A crash may
+///    commit). Within a write, `reset_to` comes first, then `hard_state` and `entries`. A crash may
 ///    leave any prefix of a write; no part of it counts until all of it is durable. An empty write
 ///    needs no fsync, but still completes only after the earlier ones.
 /// 3. `write.messages` are sent only after that write and all earlier ones are durable. They are

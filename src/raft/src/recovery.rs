@@ -17,7 +17,7 @@ const UNELECTABLE_TIMEOUTS: u32 = 3;
 impl Voter {
     /// Whether a candidate's log is at least as up to date as anything this member may have
     /// acknowledged (paper, section 5.4.1).
-    fn accepts(self, candidate: EntryId) -> bool {
+    fn may_vote_for(self, candidate: EntryId) -> bool {
         match self.loss {
             Loss::None => candidate >= self.last,
             Loss::Entries { term, index } => candidate >= self.last.max(EntryId { term, index }),
@@ -29,7 +29,7 @@ impl Voter {
 /// Whether a quorum could vote for a candidate whose log ends with `last`. A voter whose state is
 /// unknown (`None`) counts as a vote.
 fn could_win(last: EntryId, voters: &[Option<Voter>]) -> bool {
-    let votes = voters.iter().filter(|voter| voter.is_none_or(|voter| voter.accepts(last)));
+    let votes = voters.iter().filter(|voter| voter.is_none_or(|voter| voter.may_vote_for(last)));
     votes.count() >= majority(voters.len())
 }
 
@@ -41,7 +41,7 @@ impl State {
 
     /// Whether this member may vote for a candidate whose log ends with this entry.
     pub(super) fn is_up_to_date(&self, last: EntryId) -> bool {
-        self.as_voter().accepts(last)
+        self.as_voter().may_vote_for(last)
     }
 
     /// Starts a new recovery attempt for `loss` or the already known loss, whichever is worse.
@@ -155,7 +155,7 @@ impl State {
 
     /// Responds to a recovering peer with our term and state. A leader also appends an entry.
     pub(super) fn handle_recover(&mut self, from: NodeId, nonce: u64, loss: Loss) {
-        let index = self.follower_recovers(from, nonce, loss).unwrap_or(0);
+        let index = self.handle_follower_recovery(from, nonce, loss).unwrap_or(0);
         let response = Payload::RecoverResponse {
             nonce,
             index,

@@ -146,7 +146,7 @@ pub(super) struct Leader {
     pub(super) reads: ReadQueue,
     /// Whether there may be messages to send. They are built lazily when the driver takes the next
     /// `Ready`, which batches all proposals and reads since the previous one.
-    pub(super) dirty: bool,
+    pub(super) needs_flush: bool,
     /// Scratch space for quorum calculations, reused to avoid an allocation per response.
     pub(super) scratch: Vec<u64>,
 }
@@ -162,7 +162,7 @@ pub(super) enum Role {
         /// The responses to the pre-vote for the next term.
         votes: BTreeMap<NodeId, bool>,
         /// The votes received in the current term, if this member's campaign in it timed out.
-        real_votes: BTreeMap<NodeId, bool>,
+        last_campaign_votes: BTreeMap<NodeId, bool>,
     },
     Candidate {
         votes: BTreeMap<NodeId, bool>,
@@ -216,14 +216,14 @@ pub(super) struct State {
     pub(super) ignored_pre_vote: Option<PreVoteRequest>,
     /// The ticks left to wait for the candidate we voted for to win. Counts up while the vote is
     /// being fsynced, and down once it is durable.
-    pub(super) awaits_winner_ticks: u32,
+    pub(super) winner_wait_ticks: u32,
     /// The members' election timeouts in milliseconds, where the driver has reported them.
     pub(super) timeouts_ms: BTreeMap<NodeId, u64>,
     /// The last hard state that was handed to the driver in a `Write`.
-    pub(super) written: HardState,
+    pub(super) written_hard_state: HardState,
     /// The commit index at the last configuration change or `persist_commit`. A write is due until
-    /// `written` has reached it.
-    pub(super) conf_commit: Index,
+    /// `written_hard_state` has reached it.
+    pub(super) commit_to_persist: Index,
     /// Terms and votes in the writes that are in flight, by sequence number.
     pub(super) votes_in_flight: VecDeque<VoteInFlight>,
     /// The durable term and vote.
@@ -336,10 +336,10 @@ impl State {
             written_loss: recovered.loss,
             recovery: Recovery::default(),
             ignored_pre_vote: None,
-            awaits_winner_ticks: 0,
+            winner_wait_ticks: 0,
             timeouts_ms: BTreeMap::new(),
-            conf_commit: 0,
-            written: hard,
+            commit_to_persist: 0,
+            written_hard_state: hard,
             votes_in_flight: VecDeque::new(),
             durable_vote: (hard.term, hard.vote),
             write_seq: 0,
@@ -437,7 +437,7 @@ impl State {
     /// pre-vote or its response. Panics if the message must wait for an fsync.
     pub(super) fn send_in_term(&mut self, to: NodeId, term: Term, payload: Payload) {
         assert!(to != self.id() && to != 0, "a message from {} to {to}", self.id());
-        assert!(!is_promise(&payload), "{payload:?} to {to} must wait for the disk");
+        assert!(!must_persist_before_send(&payload), "{payload:?} to {to} must wait for the disk");
         let pre_vote = matches!(payload, Payload::PreVote { .. } | Payload::PreVoteResponse { .. });
         assert!(term == self.term || pre_vote, "{payload:?} of term {term} in {}", self.term);
 
@@ -447,7 +447,10 @@ impl State {
     /// Sends a message once all state changes so far are durable.
     pub(super) fn send_after_write(&mut self, to: NodeId, payload: Payload) {
         assert!(to != self.id() && to != 0, "a message from {} to {to}", self.id());
-        assert!(is_promise(&payload), "{payload:?} to {to} need not wait for the disk");
+        assert!(
+            must_persist_before_send(&payload),
+            "{payload:?} to {to} need not wait for the disk"
+        );
         let message = Message { from: self.id(), to, term: self.term, payload };
         self.outbox_after_write.push(message);
     }
@@ -463,8 +466,8 @@ impl State {
 
     /// Leaves the current role and fails its pending reads.
     pub(super) fn leave_role(&mut self) {
-        let nobody = Role::Follower { leader: 0, reads: VecDeque::new() };
-        match std::mem::replace(&mut self.role, nobody) {
+        let leaderless = Role::Follower { leader: 0, reads: VecDeque::new() };
+        match std::mem::replace(&mut self.role, leaderless) {
             Role::Follower { reads, .. } => {
                 let rejected = reads.iter().map(|read| ReadState { ctx: read.ctx, index: None });
                 self.read_states.extend(rejected);
@@ -490,7 +493,7 @@ impl State {
 }
 
 /// Whether a message makes a promise that must survive a crash (see `send` in etcd/raft).
-fn is_promise(payload: &Payload) -> bool {
+fn must_persist_before_send(payload: &Payload) -> bool {
     matches!(
         payload,
         Payload::Vote { .. }

@@ -11,7 +11,7 @@ use crate::violation::Violation;
 const NUMBER_MAX: u64 = 1 << 62;
 
 /// Whether a correct member could have sent this message, whatever the state of the receiver.
-pub(super) fn is_sane(message: &Message) -> bool {
+pub(super) fn is_plausible(message: &Message) -> bool {
     let Message { term, payload, .. } = message;
     if *term > NUMBER_MAX {
         return false;
@@ -104,19 +104,19 @@ impl State {
     /// Handles the messages for which [`is_term_neutral`] holds, such as forwarded requests.
     pub(super) fn step_term_neutral(&mut self, message: Message) {
         let Message { from, term, payload: request, .. } = message;
-        let leads = matches!(self.role, Role::Leader(_));
+        let is_leader = matches!(self.role, Role::Leader(_));
         match request {
             // Accept a forwarded proposal only in the term in which it was sent, and never forward
             // it again. The sender retries it once a later term has committed an entry, so it could
             // otherwise be applied twice.
-            Payload::Propose { entries } if leads && term == self.term => {
+            Payload::Propose { entries } if is_leader && term == self.term => {
                 let result = self.propose_as_leader(entries);
                 debug_assert!(
                     result != Err(ProposeRejected::NoLeader),
                     "a leader's ID is always known"
                 );
             }
-            Payload::ReadIndex { ctx } if leads => self.queue_read(from, ctx),
+            Payload::ReadIndex { ctx } if is_leader => self.queue_read(from, ctx),
             Payload::ReadIndex { ctx } => {
                 self.send(from, Payload::ReadIndexResponse { ctx, index: 0 });
             }
@@ -131,7 +131,7 @@ impl State {
             Payload::BeyondLog { index }
                 if term == self.term && from == self.leader() && index <= self.log.commit() =>
             {
-                self.diverged(from);
+                self.halt_on_divergence(from);
             }
             Payload::Recover { nonce, loss } => self.handle_recover(from, nonce, loss),
             Payload::RecoverResponse { nonce, index, loss, last, voters } => {
@@ -206,7 +206,7 @@ impl State {
     fn handle_higher_term(&mut self, message: &Message) -> bool {
         match message.payload {
             Payload::PreVote { last_index, last_term } => {
-                let is_leader_alive = self.has_lease_against(message.from);
+                let is_leader_alive = self.is_in_leader_lease(message.from);
                 if is_leader_alive {
                     let last = EntryId { term: last_term, index: last_index };
                     self.ignored_pre_vote =
@@ -217,7 +217,7 @@ impl State {
             // A grant carries the term of the planned campaign, which no member has entered yet.
             Payload::PreVoteResponse { granted: true } => true,
             Payload::Vote { transfer, .. } => {
-                if !transfer && self.has_lease_against(message.from) {
+                if !transfer && self.is_in_leader_lease(message.from) {
                     return false;
                 }
                 self.become_follower(message.term, 0);

@@ -12,7 +12,7 @@ use crate::service::{
 };
 use crate::settings::Settings;
 use crate::space::Space;
-use crate::state::{Removal, Repairs, State, Watchers, Writer};
+use crate::state::{Repairs, State, SweepProgress, Watchers, Writer};
 use crate::transport::streams::Peers;
 use detcd_env::Clock;
 use std::path::PathBuf;
@@ -73,7 +73,7 @@ pub struct Internals {
     /// The watchers of this member.
     pub watchers: Arc<Watchers>,
     /// The readers that keep compacted records in memory.
-    pub removal: Arc<Removal>,
+    pub sweep_progress: Arc<SweepProgress>,
     /// The newest checkpoint, and when the next is due.
     pub checkpoints: Arc<CheckpointSchedule>,
     /// The open data files, and the corruption found in them.
@@ -97,7 +97,7 @@ pub struct Load {
     /// Events in the inbox of the consensus task.
     pub inbox: usize,
     /// Linearizable reads waiting for their read index.
-    pub readers: usize,
+    pub pending_reads: usize,
     /// Lease keep-alives waiting for the leader.
     pub keep_alives: usize,
     /// Lock and election queue entries whose callers have disconnected.
@@ -126,7 +126,7 @@ impl Internals {
 
     /// Proposes an encoded request without validation. Returns false if the member has stopped.
     pub async fn propose_unchecked(&self, id: u64, data: bytes::Bytes) -> bool {
-        self.inbox.send(Event::Propose { id, data, again: true }).await.is_ok()
+        self.inbox.send(Event::Propose { id, data, may_resend: true }).await.is_ok()
     }
 
     /// Asks the consensus task to rewrite the WAL. Returns false if the member has stopped.
@@ -166,7 +166,7 @@ impl Internals {
             pending_requests,
             pending_bytes,
             inbox: self.inbox.max_capacity() - self.inbox.capacity(),
-            readers: view.readers,
+            pending_reads: view.pending_reads,
             keep_alives: self.keep_alives.count(),
             abandoned: self.abandoned.count(),
             apply_lag: view.commit.saturating_sub(view.applied),

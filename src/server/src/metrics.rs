@@ -59,7 +59,7 @@ const DISK: Buckets = Buckets(0.001, 14);
 /// `Registrar` method creates it from its help text and any buckets and labels.
 macro_rules! family {
     ($($prefix:literal {
-        $($(#[$about:meta])* $field:ident: $make:ident($help:literal $(, $with:expr)*),)*
+        $($(#[$about:meta])* $field:ident: $kind:ident($help:literal $(, $with:expr)*),)*
     })*) => {
         /// All metrics of one server.
         pub struct Metrics {
@@ -69,7 +69,7 @@ macro_rules! family {
             losses: Mutex<Vec<(IntCounter, Vec<Arc<Lines>>)>>,
             /// The most recent renderings of these metrics.
             pub page: Page,
-            $($(#[doc = $help] $(#[$about])* pub $field: made_by!($make),)*)*
+            $($(#[doc = $help] $(#[$about])* pub $field: made_by!($kind),)*)*
         }
 
         /// The names of all metrics except `grpc_server_*`.
@@ -79,12 +79,12 @@ macro_rules! family {
             /// Creates all metrics in a new registry.
             pub fn new() -> Metrics {
                 let registry = Registry::new();
-                let make = Registrar(&registry);
+                let registrar = Registrar(&registry);
                 Metrics {
-                    $($($field: make.$make(
+                    $($($field: registrar.$kind(
                         concat!($prefix, stringify!($field)), $help $(, $with)*
                     ),)*)*
-                    grpc: GrpcMetrics::new(&make),
+                    grpc: GrpcMetrics::new(&registrar),
                     losses: Mutex::default(),
                     page: Page::default(),
                     registry,
@@ -582,8 +582,8 @@ impl Metrics {
 struct Registrar<'a>(&'a Registry);
 
 impl Registrar<'_> {
-    fn add<C: Collector + Clone + 'static>(&self, made: prometheus::Result<C>) -> C {
-        let collector = made.expect("names and buckets are well formed");
+    fn add<C: Collector + Clone + 'static>(&self, result: prometheus::Result<C>) -> C {
+        let collector = result.expect("names and buckets are well formed");
         self.0.register(Box::new(collector.clone())).expect("metric names should be unique");
         collector
     }
@@ -633,21 +633,25 @@ fn histogram_opts(name: &str, help: &str, Buckets(first, count): Buckets) -> His
 }
 
 impl GrpcMetrics {
-    fn new(make: &Registrar) -> GrpcMetrics {
+    fn new(registrar: &Registrar) -> GrpcMetrics {
         let by_code = ["grpc_code", "grpc_method", "grpc_service", "grpc_type"];
         GrpcMetrics {
-            started_total: make.counters("grpc_server_started_total", "RPCs started.", &BY_METHOD),
-            handled_total: make.counters(
+            started_total: registrar.counters(
+                "grpc_server_started_total",
+                "RPCs started.",
+                &BY_METHOD,
+            ),
+            handled_total: registrar.counters(
                 "grpc_server_handled_total",
                 "RPCs completed, by code.",
                 &by_code,
             ),
-            msg_received_total: make.counters(
+            msg_received_total: registrar.counters(
                 "grpc_server_msg_received_total",
                 "Messages received.",
                 &BY_METHOD,
             ),
-            msg_sent_total: make.counters(
+            msg_sent_total: registrar.counters(
                 "grpc_server_msg_sent_total",
                 "Messages sent.",
                 &BY_METHOD,

@@ -93,7 +93,7 @@ async fn small_writes_bypass_large_writes_waiting_for_a_checkpoint() {
     assert_eq!(handle.state.read().store.revision(), 2, "only the short write is applied");
 
     let checkpoints = &handle.internals.checkpoints;
-    checkpoints.taken(handle.status.view().applied, checkpoints.applied_bytes());
+    checkpoints.record_checkpoint(handle.status.view().applied, checkpoints.applied_bytes());
     run(&clock, long).await.expect("the checkpoint has made room");
 }
 
@@ -128,7 +128,7 @@ async fn token_is_rejected_if_auth_was_disabled_after_identification() {
     let checked = run(&clock, handle.auth.permissions.check_admin(&old)).await;
     assert_eq!(checked, Err(Error::InvalidAuthToken));
 
-    let users = handle.auth.read_auth(&old, |store, identity| store.is_admin(identity));
+    let users = handle.auth.read_auth(&old, |store, identity| store.check_admin(identity));
     assert_eq!(run(&clock, users).await, Err(Error::InvalidAuthToken));
     let leases = run(&clock, handle.lease.list(&old)).await;
     assert_eq!(leases.err(), Some(Error::InvalidAuthToken));

@@ -143,7 +143,7 @@ impl Server {
             let recovery = match Box::pin(recover(&config, &env)).await {
                 Err(full @ StartError::Storage(StorageError::NoSpace { .. })) => {
                     let wal_dir = config.wal_dir.as_deref();
-                    if !DataDir::spend_reserves(&env.disk, &config.data_dir, wal_dir).await? {
+                    if !DataDir::release_reserves(&env.disk, &config.data_dir, wal_dir).await? {
                         return Err(full);
                     }
                     tracing::warn!("disk is full; released the disk reserve for startup");

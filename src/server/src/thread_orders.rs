@@ -248,11 +248,11 @@ fn quarantined_member_rejects_reads_and_watches() {
     in_many_orders(|world| {
         let handle = world.handle.clone();
         let known = Arc::new(AtomicBool::new(false));
-        let tell = known.clone();
+        let flag = known.clone();
         // Report the corruption from a task, as the server does.
         tokio::spawn(async move {
             handle.internals.quarantine.report(crate::integrity::policy::Event::MemoryCorrupt);
-            tell.store(true, Ordering::SeqCst);
+            flag.store(true, Ordering::SeqCst);
         });
         let is_known = known.clone();
         world.client(move |handle| {
@@ -338,13 +338,13 @@ fn renewals_complete_and_never_revive_a_revoked_lease() {
     in_many_orders(|world| {
         let revoked = Arc::new(AtomicBool::new(false));
         let grant = api::LeaseGrantRequest { id: 7, ttl: 60 };
-        let tell = revoked.clone();
+        let flag = revoked.clone();
         let anyone = Caller::anonymous();
         world.client(move |handle| {
             block_on(handle.lease.grant(&anyone, grant)).expect("write failed");
             let revoke = api::LeaseRevokeRequest { id: 7 };
             block_on(handle.lease.revoke(&anyone, revoke)).expect("write failed");
-            tell.store(true, Ordering::SeqCst);
+            flag.store(true, Ordering::SeqCst);
         });
         for _ in 0..2 {
             let revoked = revoked.clone();

@@ -93,7 +93,7 @@ pub struct Renewed {
     /// Whether a shorter remaining TTL is logged or about to be logged for this lease. If so, the
     /// caller must reset it through the log before responding, or a new leader would expire the
     /// lease early.
-    pub must_reset: bool,
+    pub must_reset_ttl: bool,
 }
 
 /// The response to a TimeToLive request.
@@ -175,10 +175,10 @@ impl Lessor {
         self.leases.len() * LEASE_BYTES + self.attachment_bytes + self.orphans.memory_bytes()
     }
 
-    /// The TTL to grant for a requested `asked` seconds. The minimum TTL is a local setting, so
-    /// call this before proposing and never during apply.
-    pub fn granted_ttl(&self, asked: i64) -> i64 {
-        asked.max(self.min_ttl)
+    /// The TTL to grant for a request of `requested_ttl` seconds. The minimum TTL is a local
+    /// setting, so call this before proposing and never during apply.
+    pub fn granted_ttl(&self, requested_ttl: i64) -> i64 {
+        requested_ttl.max(self.min_ttl)
     }
 
     // --- changes from the log ---
@@ -248,7 +248,7 @@ impl Lessor {
     }
 
     /// Whether this grant is still valid.
-    pub fn holds(&self, grant: Grant) -> bool {
+    pub fn is_current_grant(&self, grant: Grant) -> bool {
         self.leases.get(&grant.id).is_some_and(|lease| lease.granted_at == grant.index)
     }
 
@@ -315,7 +315,7 @@ impl Lessor {
     /// been revoked, even if its ID was reused. The deadline is unchanged, because the remaining
     /// TTL was derived from it.
     pub fn checkpoint(&mut self, grant: Grant, remaining_ttl: i64) {
-        if !self.holds(grant) {
+        if !self.is_current_grant(grant) {
             return;
         }
         self.ensure_timer(grant.id);
@@ -408,11 +408,11 @@ impl Lessor {
         }
 
         let grant = Grant { id, index: lease.granted_at };
-        let must_reset = lease.remaining_ttl > 0 || timer.checkpoint_in_flight;
+        let must_reset_ttl = lease.remaining_ttl > 0 || timer.checkpoint_in_flight;
 
         let full = Duration::from_secs(u64::try_from(lease.ttl).expect("a TTL is positive"));
         schedule.start(id, lease.ttl, now, now + full);
-        Ok(Renewed { ttl: lease.ttl, grant, must_reset })
+        Ok(Renewed { ttl: lease.ttl, grant, must_reset_ttl })
     }
 
     /// Returns up to `max` leases whose deadline has passed, most overdue first. Their expiry is
@@ -433,7 +433,7 @@ impl Lessor {
     pub fn retry_expirations(&mut self, grants: &[Grant]) {
         self.work.add(grants.len());
         for &grant in grants {
-            if self.holds(grant)
+            if self.is_current_grant(grant)
                 && let Some(schedule) = &mut self.schedule
             {
                 schedule.retry_expiry(grant.id);
@@ -475,7 +475,7 @@ impl Lessor {
     pub fn retry_checkpoints(&mut self, grants: impl Iterator<Item = Grant>) {
         for grant in grants {
             self.work.add(1);
-            if self.holds(grant)
+            if self.is_current_grant(grant)
                 && let Some(schedule) = &mut self.schedule
             {
                 schedule.finish_checkpoint(grant.id);

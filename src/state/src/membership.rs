@@ -180,13 +180,13 @@ impl Members {
     pub fn validate(&self, change: &ConfChange, max_learners: usize) -> Result<()> {
         // Earlier versions could log a change that specifies no member.
         let member = change.member.as_ref().ok_or(Error::MemberNotFound)?;
-        let known = self.members.get(&member.id);
+        let existing = self.members.get(&member.id);
         // ID 0 means "no member" in the Raft core.
         if member.id == 0 || self.removed.contains(&member.id) {
             return Err(Error::MemberNotFound);
         }
         match kind(change) {
-            ConfChangeKind::AddVoter | ConfChangeKind::AddLearner if known.is_some() => {
+            ConfChangeKind::AddVoter | ConfChangeKind::AddLearner if existing.is_some() => {
                 Err(Error::MemberExists)
             }
             ConfChangeKind::AddVoter => self.check_peer_urls(member),
@@ -195,18 +195,18 @@ impl Members {
                 let has_room = self.learners().len() < max_learners;
                 if has_room { Ok(()) } else { Err(Error::TooManyLearners) }
             }
-            ConfChangeKind::Promote => match known {
+            ConfChangeKind::Promote => match existing {
                 None => Err(Error::MemberNotFound),
-                Some(known) if !known.is_learner => Err(Error::MemberNotLearner),
+                Some(existing) if !existing.is_learner => Err(Error::MemberNotLearner),
                 Some(_) => Ok(()),
             },
-            ConfChangeKind::Remove if known.is_none() => Err(Error::MemberNotFound),
+            ConfChangeKind::Remove if existing.is_none() => Err(Error::MemberNotFound),
             // The cluster needs at least one voter.
             ConfChangeKind::Remove if self.voters() == [member.id] => {
                 Err(Error::NotEnoughStartedMembers)
             }
             ConfChangeKind::Remove => Ok(()),
-            ConfChangeKind::Update if known.is_none() => Err(Error::MemberNotFound),
+            ConfChangeKind::Update if existing.is_none() => Err(Error::MemberNotFound),
             ConfChangeKind::Update => self.check_peer_urls(member),
         }
     }

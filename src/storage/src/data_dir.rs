@@ -228,19 +228,19 @@ impl DataDir {
     /// # Errors
     ///
     /// Fails if the WAL directory can't be determined or a reserve can't be removed.
-    pub async fn spend_reserves(
+    pub async fn release_reserves(
         disk: &Arc<dyn Disk>,
         root: &Path,
         wal_dir: Option<&Path>,
     ) -> Result<bool, StorageError> {
         let member = root.join(MEMBER);
-        let mut spent = false;
+        let mut has_released = false;
         for dir in [location::choose(&**disk, &member, wal_dir).await?, member] {
             let path = dir.join(reserve::FILE_NAME);
             let reserve = Reserve::new(disk.clone(), path.clone());
-            spent |= reserve.spend().await.context(&path, "removing")?;
+            has_released |= reserve.release().await.context(&path, "removing")?;
         }
-        Ok(spent)
+        Ok(has_released)
     }
 
     /// The directory that holds manifests and data files.

@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// The device or the file system failed.
-    #[error("{doing} {path}: {source}; {}", advice(.source))]
+    #[error("{action} {path}: {source}; {}", advice(.source))]
     Io {
         /// The file or directory.
         path: PathBuf,
         /// The failed operation, used as the message prefix.
-        doing: &'static str,
+        action: &'static str,
         /// The underlying I/O error.
         source: io::Error,
     },
@@ -107,14 +107,14 @@ pub enum StorageError {
     },
     /// The member's WAL is not in the requested directory.
     #[error(
-        "this member's WAL is in {found}, not in {asked}; start with --wal-dir={found}, or move \
-         its files first. If the member was just restored and has never run, you can instead \
+        "this member's WAL is in {found}, not in {requested}; start with --wal-dir={found}, or \
+         move its files first. If the member was just restored and has never run, you can instead \
          repeat the restore into empty directories: detcdutl snapshot restore FILE \
-         --wal-dir={asked}, with the other flags as before"
+         --wal-dir={requested}, with the other flags as before"
     )]
     WalElsewhere {
         /// The directory implied by the flags.
-        asked: PathBuf,
+        requested: PathBuf,
         /// The directory that holds the log.
         found: PathBuf,
     },
@@ -155,19 +155,19 @@ pub enum StorageError {
 
 impl StorageError {
     /// Wraps an I/O error. A full disk and file descriptor exhaustion map to their own variants.
-    pub fn io(path: &Path, doing: &'static str, source: io::Error) -> StorageError {
+    pub fn io(path: &Path, action: &'static str, source: io::Error) -> StorageError {
         if descriptors::are_exhausted(&source) {
             return StorageError::NoDescriptors { path: path.to_path_buf() };
         }
         if is_full(&source) {
             return StorageError::NoSpace { path: path.to_path_buf() };
         }
-        StorageError::Io { path: path.to_path_buf(), doing, source }
+        StorageError::Io { path: path.to_path_buf(), action, source }
     }
 
     /// Wraps an error from opening or reading a file that must exist. Returns `Corrupt` if the file
     /// is missing or truncated, or if the device or file system has lost its data.
-    pub fn reading(path: &Path, offset: u64, source: io::Error) -> StorageError {
+    pub fn from_read(path: &Path, offset: u64, source: io::Error) -> StorageError {
         if is_lost(&source) {
             StorageError::corrupt(path, offset, format!("read failed ({source})"))
         } else {
@@ -177,7 +177,7 @@ impl StorageError {
 
     /// Wraps an error from renaming a temporary file to its final name. If the temporary file has
     /// vanished, the result is `CorruptOnWrite`, so that the caller writes it again.
-    pub(crate) fn naming(path: &Path, source: io::Error) -> StorageError {
+    pub(crate) fn from_rename(path: &Path, source: io::Error) -> StorageError {
         match source.kind() {
             io::ErrorKind::NotFound => StorageError::CorruptOnWrite { path: path.to_path_buf() },
             _ => StorageError::io(path, "renaming", source),
@@ -212,7 +212,7 @@ impl StorageError {
 
     /// Converts `Corrupt` to the transient `CorruptOnWrite`. Use this for a newly written file that
     /// nothing depends on yet.
-    pub fn of_new_file(self) -> StorageError {
+    pub fn into_corrupt_on_write(self) -> StorageError {
         match self {
             StorageError::Corrupt { path, .. } => StorageError::CorruptOnWrite { path },
             other => other,
@@ -232,20 +232,20 @@ impl StorageError {
 
 /// Adds the affected path to the error from a disk operation.
 pub(crate) trait IoContext<T> {
-    /// Wraps the error with [`StorageError::io`]. `doing` names the operation, such as "syncing".
-    fn context(self, path: &Path, doing: &'static str) -> Result<T, StorageError>;
+    /// Wraps the error with [`StorageError::io`]. `action` names the operation, such as "syncing".
+    fn context(self, path: &Path, action: &'static str) -> Result<T, StorageError>;
 
-    /// Wraps the error with [`StorageError::reading`], so that lost data counts as corruption.
+    /// Wraps the error with [`StorageError::from_read`], so that lost data counts as corruption.
     fn read_context(self, path: &Path, offset: u64) -> Result<T, StorageError>;
 }
 
 impl<T> IoContext<T> for io::Result<T> {
-    fn context(self, path: &Path, doing: &'static str) -> Result<T, StorageError> {
-        self.map_err(|source| StorageError::io(path, doing, source))
+    fn context(self, path: &Path, action: &'static str) -> Result<T, StorageError> {
+        self.map_err(|source| StorageError::io(path, action, source))
     }
 
     fn read_context(self, path: &Path, offset: u64) -> Result<T, StorageError> {
-        self.map_err(|source| StorageError::reading(path, offset, source))
+        self.map_err(|source| StorageError::from_read(path, offset, source))
     }
 }
 
@@ -309,18 +309,23 @@ mod tests {
         assert!(!failed(libc::EIO).is_transient());
 
         let corrupt = || StorageError::corrupt(Path::new("x"), 7, "a bit");
-        assert!(!corrupt().is_transient() && corrupt().of_new_file().is_transient());
+        assert!(!corrupt().is_transient() && corrupt().into_corrupt_on_write().is_transient());
         assert!(matches!(failed(libc::EDQUOT), StorageError::NoSpace { .. }));
 
-        let naming =
-            |code| StorageError::naming(Path::new("x"), io::Error::from_raw_os_error(code));
-        assert!(naming(libc::ENOENT).is_transient() && !naming(libc::EROFS).is_transient());
+        let from_rename =
+            |code| StorageError::from_rename(Path::new("x"), io::Error::from_raw_os_error(code));
+        assert!(
+            from_rename(libc::ENOENT).is_transient() && !from_rename(libc::EROFS).is_transient()
+        );
     }
 
     #[test]
     fn permanent_read_failure_is_corruption() {
         let is_corrupt = |error| {
-            matches!(StorageError::reading(Path::new("x"), 0, error), StorageError::Corrupt { .. })
+            matches!(
+                StorageError::from_read(Path::new("x"), 0, error),
+                StorageError::Corrupt { .. }
+            )
         };
         let of = io::Error::from_raw_os_error;
         assert!([libc::EIO, libc::ENOENT, libc::EBADMSG].map(of).into_iter().all(is_corrupt));

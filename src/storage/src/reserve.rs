@@ -67,7 +67,7 @@ impl Reserve {
     /// # Errors
     ///
     /// Fails if the reserve file can't be looked up or removed.
-    pub async fn spend(&self) -> io::Result<bool> {
+    pub async fn release(&self) -> io::Result<bool> {
         let path = self.path().await;
         let held = self.disk.exists(&path).await?;
         if held {
@@ -82,18 +82,18 @@ impl Reserve {
     ///
     /// Fails if the old reserve can't be inspected or removed, or if allocation fails for a reason
     /// other than a full disk.
-    pub async fn restore(&self, bytes: u64) -> io::Result<bool> {
+    pub async fn allocate(&self, bytes: u64) -> io::Result<bool> {
         if self.missing_bytes(bytes).await? == 0 {
             return Ok(true);
         }
-        self.spend().await?;
+        self.release().await?;
         let path = self.path().await;
         let allocated = async { self.disk.create(&path).await?.allocate(bytes).await };
         match allocated.await {
             Ok(()) => Ok(true),
             Err(error) => {
                 // A partial reserve would only take space from other files.
-                self.spend().await?;
+                self.release().await?;
                 if is_full(&error) { Ok(false) } else { Err(error) }
             }
         }
@@ -120,13 +120,13 @@ mod tests {
         let reserve = Reserve::new(disk(), PATH.into());
         let missing_bytes = || block_on(reserve.missing_bytes(4096)).unwrap();
         assert_eq!(missing_bytes(), 4096);
-        assert!(!block_on(reserve.spend()).unwrap(), "there is nothing to release yet");
+        assert!(!block_on(reserve.release()).unwrap(), "there is nothing to release yet");
 
         for _ in 0..2 {
-            assert!(block_on(reserve.restore(4096)).unwrap());
+            assert!(block_on(reserve.allocate(4096)).unwrap());
             assert_eq!(missing_bytes(), 0);
 
-            assert!(block_on(reserve.spend()).unwrap());
+            assert!(block_on(reserve.release()).unwrap());
             assert_eq!(missing_bytes(), 4096);
         }
     }
@@ -136,25 +136,25 @@ mod tests {
         let disk = disk();
         let reserve = Reserve::new(disk.clone(), PATH.into());
         let missing_bytes = |bytes| block_on(reserve.missing_bytes(bytes)).unwrap();
-        block_on(reserve.restore(4096)).unwrap();
+        block_on(reserve.allocate(4096)).unwrap();
 
         // A crash may leave a file that is too short.
         let file = block_on(disk.open(Path::new(PATH))).unwrap();
         block_on(file.set_len(9)).unwrap();
         assert_eq!(missing_bytes(4096), 4096);
-        assert!(block_on(reserve.restore(4096)).unwrap());
+        assert!(block_on(reserve.allocate(4096)).unwrap());
         assert_eq!(missing_bytes(4096), 0);
 
         // The required size may also grow.
         assert_eq!(missing_bytes(5000), 5000);
-        assert!(block_on(reserve.restore(5000)).unwrap());
+        assert!(block_on(reserve.allocate(5000)).unwrap());
         assert_eq!(missing_bytes(5000), 0);
     }
 
     #[test]
     fn reserve_of_zero_bytes_releases_nothing() {
         let reserve = Reserve::new(disk(), PATH.into());
-        assert!(block_on(reserve.restore(0)).unwrap());
-        assert!(!block_on(reserve.spend()).unwrap());
+        assert!(block_on(reserve.allocate(0)).unwrap());
+        assert!(!block_on(reserve.release()).unwrap());
     }
 }

@@ -229,7 +229,7 @@ impl SavedCopy {
     /// The reason a repair made this copy, or `None` if an operator made it.
     pub async fn reason(&self, disk: &dyn Disk) -> Option<String> {
         let file = disk.open_to_read(&self.path.join(REASON)).await.ok()?;
-        let mut text = vec![0; file.len().await.ok()?.min(COPY_BYTES.shipped as u64) as usize];
+        let mut text = vec![0; file.len().await.ok()?.min(COPY_BYTES.production as u64) as usize];
         file.read_at(0, &mut text).await.ok()?;
         Some(String::from_utf8_lossy(&text).trim().to_string())
     }

@@ -248,7 +248,7 @@ impl VoteFiles {
     }
 
     /// Reads both copies again, and compares them with the last stored vote. Pass any damage to
-    /// `distrust`. The future does not borrow `self`, so a stalled read blocks no write.
+    /// `mark_damaged`. The future does not borrow `self`, so a stalled read blocks no write.
     pub fn check(&self) -> impl Future<Output = Option<CorruptVote>> + Send + use<> {
         let disk = self.disk.clone();
         let dir = self.dir.clone();
@@ -297,7 +297,7 @@ impl VoteFiles {
 
     /// Marks the damaged copies, so that the next `store` replaces them, and returns the damage.
     /// `None` if a `store` ran during the check, which makes its result stale.
-    pub fn distrust(&mut self, damaged: CorruptVote) -> Option<StorageError> {
+    pub fn mark_damaged(&mut self, damaged: CorruptVote) -> Option<StorageError> {
         if self.newest?.sequence != damaged.sequence {
             return None;
         }
@@ -385,7 +385,7 @@ mod tests {
     use detcd_state::counter::COUNTER_MAX;
 
     /// Whether a vote is accepted when it is decoded from an intact file.
-    fn is_read(sequence: u64, vote: Vote) -> bool {
+    fn is_accepted(sequence: u64, vote: Vote) -> bool {
         let bytes = vote.encode(sequence).try_into().unwrap();
         Vote::decode(&bytes, Path::new("vote.0")).unwrap().is_some()
     }
@@ -402,10 +402,10 @@ mod tests {
             is_alone: false,
             end: (highest, highest),
         };
-        assert!(is_read(highest, valid));
+        assert!(is_accepted(highest, valid));
 
         let beyond = highest + 1;
-        assert!(!is_read(beyond, valid));
+        assert!(!is_accepted(beyond, valid));
         for vote in [
             Vote { term: beyond, ..valid },
             Vote { loss: Loss::Entries { term: beyond, index: 1 }, ..valid },
@@ -413,7 +413,7 @@ mod tests {
             Vote { end: (beyond, 0), ..valid },
             Vote { end: (0, beyond), ..valid },
         ] {
-            assert!(!is_read(0, vote), "{vote:?}");
+            assert!(!is_accepted(0, vote), "{vote:?}");
         }
     }
 }

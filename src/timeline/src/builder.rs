@@ -644,10 +644,10 @@ fn call_bar(call: &Call, clients: &[String]) -> CallBar {
     CallBar {
         client: clients.binary_search(&call.client).expect("client should be listed"),
         member: call.member,
-        from: micros(call.called),
-        to: micros(call.returned),
+        from: micros(call.called_at),
+        to: micros(call.returned_at),
         outcome: match call.outcome {
-            CallOutcome::Succeeded if call.returned - call.called >= LATE_CALL => "late",
+            CallOutcome::Succeeded if call.returned_at - call.called_at >= LATE_CALL => "late",
             CallOutcome::Succeeded => "done",
             CallOutcome::Rejected => "rejected",
             CallOutcome::Failed => "failed",

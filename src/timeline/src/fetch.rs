@@ -116,7 +116,7 @@ pub fn fetch<'a>(
         fetched.observations.unreached = unreached(&fetched);
 
         let end = fetched.observations.end();
-        fetched.observations.keep(end.saturating_sub(window_us)..=end);
+        fetched.observations.retain_window(end.saturating_sub(window_us)..=end);
         fetched
     })
 }

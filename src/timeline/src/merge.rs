@@ -194,8 +194,8 @@ impl Merge<'_> {
     /// Builds a role change event for `member`, which is the leader if it has the leader's ID and a
     /// follower otherwise.
     fn role(&self, member: usize, term: u64, leader: u64) -> EventKind {
-        let leads = self.diagnosis.member_list.ids.get(&leader) == Some(&member);
-        let role = if leads { RoleName::Leader } else { RoleName::Follower };
+        let is_leader = self.diagnosis.member_list.ids.get(&leader) == Some(&member);
+        let role = if is_leader { RoleName::Leader } else { RoleName::Follower };
         EventKind::Reported(Event::RoleChanged { role, term, leader })
     }
 

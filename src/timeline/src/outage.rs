@@ -146,7 +146,7 @@ impl OutageEvidence<'_> {
         let has_failed_call = calls.iter().any(|call| {
             let is_error = matches!(call.outcome, CallOutcome::Failed | CallOutcome::Unknown);
             let is_within =
-                call.called / 1_000 < period.end && call.returned / 1_000 >= period.start;
+                call.called_at / 1_000 < period.end && call.returned_at / 1_000 >= period.start;
             call.is_write && is_error && is_within
         });
         has_failed_call || failed_writes.iter().any(|failed| overlap(&failed.period, period))
@@ -189,7 +189,7 @@ fn failing_writes(record: &Record, timeline: &Timeline) -> Periods {
     let mut successes = Vec::new();
     let mut failures = Vec::new();
     for call in record.calls.iter().filter(|call| call.is_write) {
-        let period = call.called / 1_000..call.returned / 1_000;
+        let period = call.called_at / 1_000..call.returned_at / 1_000;
         let has_failed = match call.outcome {
             CallOutcome::Succeeded => {
                 successes.push(period.end);
@@ -255,8 +255,8 @@ mod tests {
             record.calls.push(Call {
                 client: "client 0".into(),
                 member: 0,
-                called: period.start * NANOS,
-                returned: period.end * NANOS,
+                called_at: period.start * NANOS,
+                returned_at: period.end * NANOS,
                 outcome: *outcome,
                 error: None,
                 is_write: true,

@@ -17,7 +17,7 @@ impl Periods {
         let mut periods: Vec<Period> =
             periods.into_iter().filter(|period| !period.is_empty()).collect();
         periods.sort_by_key(|period| period.start);
-        Periods(periods).bridged(0)
+        Periods(periods).merge_within(0)
     }
 
     pub(crate) fn one(period: &Period) -> Periods {
@@ -29,7 +29,7 @@ impl Periods {
     }
 
     /// Merges periods that are at most `gap_us` apart.
-    pub(crate) fn bridged(&self, gap_us: u64) -> Periods {
+    pub(crate) fn merge_within(&self, gap_us: u64) -> Periods {
         let mut joined: Vec<Period> = Vec::new();
         for period in self.iter() {
             match joined.last_mut() {

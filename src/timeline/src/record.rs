@@ -103,9 +103,9 @@ pub struct Call {
     /// A position in `Record::names`.
     pub member: usize,
     /// Start time.
-    pub called: Nanos,
+    pub called_at: Nanos,
     /// End time.
-    pub returned: Nanos,
+    pub returned_at: Nanos,
     /// How it ended.
     pub outcome: CallOutcome,
     /// The error message that the client received, if any.

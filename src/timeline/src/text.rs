@@ -369,8 +369,8 @@ mod tests {
             client: "client 0".into(),
             member: 0,
             // That is before the outage begins.
-            called: 4 * SECOND,
-            returned: 8 * SECOND,
+            called_at: 4 * SECOND,
+            returned_at: 8 * SECOND,
             outcome,
             error: None,
             is_write: true,

@@ -209,12 +209,12 @@ pub(crate) struct ViolationMarker {
 
 impl Timeline {
     /// The start and end of each period without a leader that came after the first election and
-    /// lasted at least `least`.
-    pub(crate) fn leaderless(&self, least: Micros) -> Vec<(Micros, Micros)> {
+    /// lasted at least `duration_min`.
+    pub(crate) fn leaderless(&self, duration_min: Micros) -> Vec<(Micros, Micros)> {
         self.leaderships
             .iter()
             .skip_while(|period| period.member.is_none())
-            .filter(|period| period.member.is_none() && period.to - period.from >= least)
+            .filter(|period| period.member.is_none() && period.to - period.from >= duration_min)
             .map(|period| (period.from, period.to))
             .collect()
     }
@@ -301,8 +301,8 @@ mod tests {
         let call = Call {
             client: "script".into(),
             member: 0,
-            called: request_secs * SECOND,
-            returned: 30 * SECOND,
+            called_at: request_secs * SECOND,
+            returned_at: 30 * SECOND,
             outcome: CallOutcome::Succeeded,
             error: None,
             is_write: false,

@@ -39,7 +39,7 @@ impl Load {
     async fn send(&self, client: u64, member: usize, request: Request) -> Outcome {
         let url = self.urls.lock().expect("no client panics")[member].clone();
 
-        let called = self.now();
+        let called_at = self.now();
         let mut caller = kv(&url);
         let call = wire::send(&mut caller, &request);
         let outcome = match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
@@ -47,10 +47,11 @@ impl Load {
             Ok(Err(status)) => wire::failure(&status),
             Err(_) => Outcome::Unknown("the client gave up".to_string()),
         };
-        let returned = self.now();
+        let returned_at = self.now();
 
         let known = outcome.clone();
-        let operation = Operation { client, member, request, called, returned, outcome: known };
+        let operation =
+            Operation { client, member, request, called_at, returned_at, outcome: known };
         self.history.lock().expect("no client panics").push(operation);
         outcome
     }

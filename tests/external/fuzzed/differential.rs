@@ -9,7 +9,7 @@ use anyhow::Result;
 use harness::Cluster;
 use prost::bytes::Bytes;
 use prost_reflect::DynamicMessage;
-use sim_fuzzers::requests::Known;
+use sim_fuzzers::requests::KnownState;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::pin::pin;
@@ -32,7 +32,7 @@ const KIND_LENGTH_MAX: usize = 200;
 struct Server {
     cluster: Cluster,
     client: Client,
-    known: Known,
+    known: KnownState,
 }
 
 /// One server's outcome for one request.
@@ -152,7 +152,7 @@ impl Server {
         let urls = cluster.endpoints();
 
         let status = monitor::cluster_status(&urls).await?;
-        let known = Known {
+        let known = KnownState {
             members: status.members,
             leader: status.leader,
             revision: AtomicI64::new(1),

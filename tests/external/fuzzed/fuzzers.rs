@@ -7,7 +7,7 @@ use super::options::Options;
 use crate::support::grpc::block_on;
 use anyhow::Result;
 use harness::Cluster;
-use sim_fuzzers::requests::Known;
+use sim_fuzzers::requests::KnownState;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -29,7 +29,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct Fuzzers<'a> {
     options: &'a Options,
     generator: Generator,
-    known: &'a Known,
+    known: &'a KnownState,
     next_number: AtomicU64,
     is_aborted: AtomicBool,
     recent_numbers: Mutex<VecDeque<u64>>,
@@ -39,7 +39,7 @@ pub(super) struct Fuzzers<'a> {
 }
 
 impl<'a> Fuzzers<'a> {
-    pub(super) fn new(options: &'a Options, known: &'a Known) -> Fuzzers<'a> {
+    pub(super) fn new(options: &'a Options, known: &'a KnownState) -> Fuzzers<'a> {
         Fuzzers {
             options,
             generator: Generator::new(options.seed),

@@ -7,7 +7,7 @@ use prost_reflect::{DynamicMessage, MethodDescriptor, ReflectMessage};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use sim_fuzzers::requests::sanitize::sanitize;
-use sim_fuzzers::requests::{self as fuzzed, Known};
+use sim_fuzzers::requests::{self as fuzzed, KnownState};
 use std::time::Duration;
 
 /// The percentages of requests that are sent as JSON (where supported) and that are corrupted.
@@ -76,7 +76,7 @@ impl Generator {
     }
 
     /// Generates request `number`.
-    pub(super) fn generate(&self, number: u64, known: &Known) -> Fuzzed {
+    pub(super) fn generate(&self, number: u64, known: &KnownState) -> Fuzzed {
         let generated = self.fuzzer.generate(number, known);
         let mut rng = StdRng::seed_from_u64(self.seed ^ number.rotate_left(32));
         let prefers_json = rng.random_range(0..100_u32) < JSON_PERCENT;
@@ -106,7 +106,7 @@ impl Generator {
 }
 
 /// Corrupts or truncates an encoded message. If the result still decodes, it is sanitized.
-fn malformed(message: &DynamicMessage, known: &Known, rng: &mut StdRng) -> Bytes {
+fn malformed(message: &DynamicMessage, known: &KnownState, rng: &mut StdRng) -> Bytes {
     let mut bytes = message.encode_to_vec();
     if rng.random_range(0..10) < 3 {
         // An unknown field that is longer than the rest of the message.

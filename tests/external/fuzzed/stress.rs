@@ -9,7 +9,7 @@ use super::well_behaved;
 use crate::support::grpc::block_on;
 use anyhow::Result;
 use harness::{Cluster, usage};
-use sim_fuzzers::requests::Known;
+use sim_fuzzers::requests::KnownState;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -33,7 +33,7 @@ pub(super) fn run(options: &Options) -> Result<usize> {
     let pids = cluster.pids();
 
     let status = block_on(monitor::cluster_status(&urls))?;
-    let known = Known {
+    let known = KnownState {
         members: status.members.clone(),
         leader: status.leader,
         revision: AtomicI64::new(1),
@@ -67,7 +67,7 @@ pub(super) fn run(options: &Options) -> Result<usize> {
 /// sent or a member exits. Returns the sorted `/version` latencies from the second phase.
 fn run_clients(
     cluster: &mut Cluster,
-    known: &Known,
+    known: &KnownState,
     fuzzers: &Fuzzers<'_>,
     observations: &Observations,
 ) -> Vec<Duration> {

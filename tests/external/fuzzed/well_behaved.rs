@@ -16,7 +16,7 @@ use pb::lease_client::LeaseClient;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use prost::bytes::Bytes;
-use sim_fuzzers::requests::Known;
+use sim_fuzzers::requests::KnownState;
 use sim_fuzzers::requests::sanitize::ORDINARY;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -36,7 +36,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 const EXTRA_CONNECTIONS: usize = 6;
 
 /// Runs the ordinary clients until stopped, then verifies their data.
-pub(super) async fn run(urls: &[String], observations: &Observations, known: &Known) {
+pub(super) async fn run(urls: &[String], observations: &Observations, known: &KnownState) {
     let connection_urls = urls.iter().cycle().take(urls.len() + EXTRA_CONNECTIONS);
     let channels: Vec<Channel> = connection_urls.map(|url| connect_lazy(url)).collect();
     let channel = |number: usize| channels[number % channels.len()].clone();
@@ -226,7 +226,7 @@ async fn lock(channel: Channel, observations: &Observations) {
 }
 
 /// Periodically compacts at a recent revision and publishes the current one to the fuzzers.
-async fn compact(channel: Channel, observations: &Observations, known: &Known) {
+async fn compact(channel: Channel, observations: &Observations, known: &KnownState) {
     let mut kv = KvClient::new(channel);
     let mut previous_revision = 0;
 

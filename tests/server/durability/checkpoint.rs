@@ -515,7 +515,7 @@ fn recovery_completes_a_snapshot_install_on_a_full_disk() {
         for index in 1..=4 {
             let hard_state = Some(HardState { term: TERM, vote: 1, commit: index });
             let entries = vec![Entry { data: vec![1; bytes].into(), ..entry(TERM, index) }];
-            let batch = WalBatch { hard_state, entries, restart: None };
+            let batch = WalBatch { hard_state, entries, reset_to: None };
             block_on(member.wal.append(&[batch])).unwrap();
         }
 

@@ -49,7 +49,7 @@ fn member_disk(seed: u64) -> (SimDisk, Vec<Extent>) {
         // Term 2 commits nothing beyond entry 8, because term 3 overwrites entries 9 and 10.
         let commit = if term == 2 { index.min(9) - 1 } else { index - 1 };
         let hard_state = Some(HardState { term, vote: 7, commit });
-        let batch = WalBatch { hard_state, entries: vec![entry((term, index))], restart: None };
+        let batch = WalBatch { hard_state, entries: vec![entry((term, index))], reset_to: None };
         block_on(wal.append(&[batch])).unwrap();
     }
 

@@ -104,8 +104,8 @@ fn workload() -> Vec<Step> {
 
     // After an install, the entries committed since are written in the same batch: all or nothing.
     let entries = (51..54).map(|index| entry(5, index, 300)).collect();
-    let restart = WalBatch { restart: Some((50, 5)), ..batch(Some((5, 0, 53)), entries) };
-    steps.push(Step::Append(vec![batch(None, vec![entry(4, 36, 100)]), restart]));
+    let reset = WalBatch { reset_to: Some((50, 5)), ..batch(Some((5, 0, 53)), entries) };
+    steps.push(Step::Append(vec![batch(None, vec![entry(4, 36, 100)]), reset]));
     steps
 }
 
@@ -122,7 +122,7 @@ impl Model {
         match step {
             Step::Append(batches) => {
                 for batch in batches {
-                    if let Some((index, _)) = batch.restart {
+                    if let Some((index, _)) = batch.reset_to {
                         self.entries.clear();
                         self.checkpoint_index = index;
                     }
@@ -472,8 +472,8 @@ fn torn_last_batch_is_truncated_but_torn_earlier_batch_is_rejected() {
     }
 }
 
-/// If no checkpoint is readable, `open_rest` returns all remaining entries, and the position that
-/// they follow.
+/// If no checkpoint is readable, `open_without_checkpoint` returns all remaining entries, and the
+/// position that they follow.
 #[test]
 fn open_rest_reads_all_entries_without_a_checkpoint() {
     let steps = workload();
@@ -481,7 +481,8 @@ fn open_rest_reads_all_entries_without_a_checkpoint() {
 
     // After a release, only the index of that position is known.
     let (disk, model) = synced_log(&steps[..reset]);
-    let (_, state, base) = block_on(Wal::open_rest(shared(&disk), &wal_dir(), OPTIONS)).unwrap();
+    let (_, state, base) =
+        block_on(Wal::open_without_checkpoint(shared(&disk), &wal_dir(), OPTIONS)).unwrap();
     assert!(base.index > 0 && base.index <= model.checkpoint_index, "{base:?}");
     assert_eq!(base.term, None, "the term of a released entry should be unknown");
     assert_eq!(state.entries[0].index, base.index + 1);
@@ -490,7 +491,8 @@ fn open_rest_reads_all_entries_without_a_checkpoint() {
 
     // After a reset, its term is known too.
     let (disk, model) = synced_log(&steps[..reset + 2]);
-    let (_, state, base) = block_on(Wal::open_rest(shared(&disk), &wal_dir(), OPTIONS)).unwrap();
+    let (_, state, base) =
+        block_on(Wal::open_without_checkpoint(shared(&disk), &wal_dir(), OPTIONS)).unwrap();
     assert_eq!(base, Base { index: 30, term: Some(4) });
     assert_eq!((state.entries, state.hard_state), (model.entries, model.hard_state));
 }
@@ -546,7 +548,8 @@ fn wal_release_retains_a_known_committed_entry() {
     assert!(block_on(wal.release(19)).unwrap() > 0);
     drop(wal);
 
-    let (_, log, base) = block_on(Wal::open_rest(shared(&disk), &wal_dir(), OPTIONS)).unwrap();
+    let (_, log, base) =
+        block_on(Wal::open_without_checkpoint(shared(&disk), &wal_dir(), OPTIONS)).unwrap();
     assert_eq!((base.term, log.hard_state.commit), (None, 4));
     assert_eq!(log.entries[0].index, 4);
 }

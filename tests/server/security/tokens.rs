@@ -53,7 +53,7 @@ fn spawn(cluster: &mut Cluster, index: usize, kind: TokenKind) {
 }
 
 /// Asserts that every RPC requiring authentication rejects this token as invalid or outdated.
-async fn assert_token_rejected(url: &str, token: &str, why: &str) {
+async fn assert_token_rejected(url: &str, token: &str, reason: &str) {
     let client = Client::new(url).with_token(token);
     let mut generator = Generator::new(1);
     for method in protected_rpcs(&client) {
@@ -62,13 +62,13 @@ async fn assert_token_rejected(url: &str, token: &str, why: &str) {
         for _ in 0..50 {
             let request = generator.message(&method.input());
             let response = client.call_method(method, &request).await;
-            let error = response.expect_err(&format!("{} after {why}", method.name()));
+            let error = response.expect_err(&format!("{} after {reason}", method.name()));
             is_rejected = error.contains("invalid auth token") || error.contains("store is old");
             if is_rejected {
                 break;
             }
         }
-        assert!(is_rejected, "{} after {why}", method.name());
+        assert!(is_rejected, "{} after {reason}", method.name());
     }
 }
 
@@ -116,8 +116,8 @@ async fn check_revoked_tokens_stay_invalid(kind: TokenKind) {
 
     for url in &urls {
         Client::new(url).log_in("changed").await.ok("UserList", json!({})).await;
-        for (token, why) in &tokens {
-            assert_token_rejected(url, token, why).await;
+        for (token, reason) in &tokens {
+            assert_token_rejected(url, token, reason).await;
         }
     }
 }

@@ -307,7 +307,7 @@ impl Checker<'_> {
             }
 
             // A member raises NOSPACE for a request that does not fit, so allow for the largest.
-            let calls = self.history.calls.iter().filter(|call| call.context.called <= entry.at);
+            let calls = self.history.calls.iter().filter(|call| call.context.called_at <= entry.at);
             let largest = calls.map(|call| quota_bytes_max(&call.request)).max().unwrap_or(0);
             let state = &self.model.states[*index as usize];
 
@@ -413,8 +413,10 @@ impl Checker<'_> {
             .map(|stream| &stream.context)
             .filter(|other| uses_token(other, token, context.member));
         for other in calls.chain(streams) {
-            let began_in_time = context.returned.is_some_and(|returned| other.called < returned);
-            if began_in_time && other.returned.is_none_or(|at| at + idle_max > context.called) {
+            let began_in_time =
+                context.returned_at.is_some_and(|returned_at| other.called_at < returned_at);
+            if began_in_time && other.returned_at.is_none_or(|at| at + idle_max > context.called_at)
+            {
                 return Ok(());
             }
         }
@@ -651,8 +653,8 @@ impl Checker<'_> {
         let Some(token) = &context.token else { return logged.username.is_empty() };
         let at_call = &self.model.local_states(context)[0];
         self.model.user_of(token) == Some(&logged.username)
-            // The auth revision of a state is `changes + 1`.
-            && logged.auth_revision > at_call.auth.changes
+            // The auth revision of a state is `change_count + 1`.
+            && logged.auth_revision > at_call.auth.change_count
     }
 
     /// Checks that each attempt of a write is applied at most once, and a rejected one never.

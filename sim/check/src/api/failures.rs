@@ -51,7 +51,11 @@ pub fn check(
             && conditions.is_fault_free(context.member, context.time())
         {
             let text = format!("watch stream ended unexpectedly: {text}{DETAILS}{context:?}");
-            return Err(Violation::new(Guarantee::SteadyStateAvailability, context.returned, text));
+            return Err(Violation::new(
+                Guarantee::SteadyStateAvailability,
+                context.returned_at,
+                text,
+            ));
         }
     }
     checker.check_median_put_latency(coverage)
@@ -111,8 +115,8 @@ impl Checker<'_> {
         // The cheap comparison comes first, because `time_limit` scans the whole history.
         let is_slow = waited > self.conditions.timing.response && !may_wait(&call.request);
         if is_slow && waited > self.time_limit(call) {
-            let why = format!("{} ms of latency is unexplained", waited / MILLISECOND);
-            return Err(call.violation(guarantee, &why));
+            let reason = format!("{} ms of latency is unexplained", waited / MILLISECOND);
+            return Err(call.violation(guarantee, &reason));
         }
         coverage.mark_exercised(guarantee);
         Ok(())
@@ -215,10 +219,10 @@ impl Checker<'_> {
     /// Estimates how many calls this one had to queue behind: those in flight when it reached its
     /// member, minus the `CONCURRENT_CALLS` that cause no noticeable delay.
     fn queued_before(&self, call: &Call) -> u64 {
-        let called = call.context.called;
-        let arrived = called + self.conditions.timing.write;
+        let called_at = call.context.called_at;
+        let arrived = called_at + self.conditions.timing.write;
         let times = self.history.calls.iter().map(|other| other.context.time());
-        let open = times.filter(|time| time.start <= arrived && called <= time.end);
+        let open = times.filter(|time| time.start <= arrived && called_at <= time.end);
         open.count().saturating_sub(CONCURRENT_CALLS) as u64
     }
 

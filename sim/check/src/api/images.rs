@@ -84,9 +84,9 @@ fn guarantee(image: &Image) -> Guarantee {
     if image.is_backup { Guarantee::BackupIsExact } else { Guarantee::CheckpointIsExact }
 }
 
-fn violation(image: &Image, why: &str) -> Violation {
+fn violation(image: &Image, reason: &str) -> Violation {
     let Image { member, index, compacted, .. } = image;
     let text =
-        format!("m{member} wrote its state of entry {index}, compacted at {compacted}: {why}");
+        format!("m{member} wrote its state of entry {index}, compacted at {compacted}: {reason}");
     Violation::new(guarantee(image), Some(image.at), text)
 }

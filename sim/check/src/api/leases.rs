@@ -92,7 +92,7 @@ fn check_not_early(
     coverage: &mut Coverage,
 ) -> Result<(), Violation> {
     let Some(end) = lease.ended.map(|index| &history.entries[&index]) else { return Ok(()) };
-    let mut calls = history.calls.iter().filter(|call| call.context.called <= end.at);
+    let mut calls = history.calls.iter().filter(|call| call.context.called_at <= end.at);
     if let Some(raftpb::Request { op: Some(Op::LeaseRevoke(_)), .. }) = &end.request {
         if calls.any(|call| call.request == requests::revoke(lease.id)) {
             return Ok(());
@@ -110,7 +110,7 @@ fn check_not_early(
 
         // Measure from the start of the call to the expiry, on the expiring leader's clock.
         let leader = history.leaders[&end.term];
-        let mut lived = end.clocks[leader] - clocks[leader];
+        let mut lifetime = end.clocks[leader] - clocks[leader];
 
         // A lease checkpoint passes the remaining TTL on to the next leader. Part of the TTL has
         // then passed on an earlier leader's clock, so take the fastest clock.
@@ -118,12 +118,12 @@ fn check_not_early(
         if lease.is_long(history) && term < end.term {
             let times =
                 end.clocks.iter().zip(clocks).map(|(end, start)| end.saturating_sub(*start));
-            lived = times.fold(lived, Nanos::max);
+            lifetime = times.fold(lifetime, Nanos::max);
         }
 
-        if lived < lease.ttl {
-            let why = format!("{lease} expired only {} ms later", lived / MILLISECOND);
-            return Err(call.violation(Guarantee::NoEarlyExpiry, &why));
+        if lifetime < lease.ttl {
+            let reason = format!("{lease} expired only {} ms later", lifetime / MILLISECOND);
+            return Err(call.violation(Guarantee::NoEarlyExpiry, &reason));
         }
         coverage.mark_exercised(Guarantee::NoEarlyExpiry);
     }
@@ -185,8 +185,8 @@ fn check_saved_ttls(history: &History, lease: &Lease) -> Result<(), Violation> {
             // The most of the TTL that any clock can have used up since the renewal was sent.
             let used_max = (time.end.max(*at) - time.start).saturating_mul(CLOCK_RATE_MAX);
             if remaining.saturating_add(used_max) < lease.ttl {
-                let why = format!("entry {index} leaves {lease} only {} s", remaining / SECOND);
-                return Err(call.violation(Guarantee::NoEarlyExpiry, &why));
+                let reason = format!("entry {index} leaves {lease} only {} s", remaining / SECOND);
+                return Err(call.violation(Guarantee::NoEarlyExpiry, &reason));
             }
         }
     }
@@ -203,7 +203,7 @@ fn check_not_late(
 ) -> Result<(), Violation> {
     let ended = lease.ended.map_or(Nanos::MAX, |index| history.entries[&index].at);
     let mut renewed = history.entries[&lease.granted].at;
-    for call in history.calls.iter().filter(|call| call.context.called < ended) {
+    for call in history.calls.iter().filter(|call| call.context.called_at < ended) {
         if matches!(call.request, Request::LeaseKeepAlive(renewal) if renewal.id == lease.id) {
             // A keep-alive without a response may still take effect when the fault is over.
             let mut latest = call.context.time().end;
@@ -216,13 +216,13 @@ fn check_not_late(
 
     // A clock may run 10% slow, and a new leader adds an election timeout.
     let limit = (lease.ttl / 9 + conditions.timing.election / 9).saturating_mul(10);
-    let lived = conditions.longest_steady(renewed..ended);
-    if lived > limit.saturating_add(EXPIRY_LAG_MAX) {
-        let text = format!("{lease} survived for {} ms without a renewal", lived / MILLISECOND);
+    let lifetime = conditions.longest_steady(renewed..ended);
+    if lifetime > limit.saturating_add(EXPIRY_LAG_MAX) {
+        let text = format!("{lease} survived for {} ms without a renewal", lifetime / MILLISECOND);
         return Err(Violation::new(Guarantee::TimelyExpiry, Some(renewed), text));
     }
     // Only a lease that went unrenewed for a while has put this check to the test.
-    if lived > lease.ttl / 2 {
+    if lifetime > lease.ttl / 2 {
         coverage.mark_exercised(Guarantee::TimelyExpiry);
     }
     Ok(())
@@ -247,24 +247,24 @@ fn check_remaining_ttl(
     let calls = history.calls.iter().filter(|call| life.contains(&call.context.window.last));
 
     for call in calls.clone().filter(|call| life.contains(&call.context.window.first)) {
-        let Some(Response::LeaseTimeToLive(told)) = call.response() else { continue };
-        if told.id != lease.id {
+        let Some(Response::LeaseTimeToLive(ttl_response)) = call.response() else { continue };
+        if ttl_response.id != lease.id {
             continue;
         }
 
         // A new leader extends all leases by an election timeout.
         let extension_secs = (conditions.timing.election / SECOND) as i64;
-        if told.ttl > told.granted_ttl + extension_secs {
+        if ttl_response.ttl > ttl_response.granted_ttl + extension_secs {
             return Err(call.violation(Guarantee::TimelyExpiry, "the reported TTL is too long"));
         }
 
         // The TTL cannot have run down faster than the fastest clock since the last renewal.
-        let asked = call.context.time();
-        let mut earlier = calls.clone().filter(|other| other.context.time().end < asked.start);
+        let call_time = call.context.time();
+        let mut earlier = calls.clone().filter(|other| other.context.time().end < call_time.start);
         let Some(renewal) = earlier.rfind(|other| restarts_ttl(other, lease)) else { continue };
-        let used_max = (asked.end - renewal.context.called) * CLOCK_RATE_MAX;
-        let left_secs_min = told.granted_ttl - used_max.div_ceil(SECOND) as i64;
-        if told.ttl < left_secs_min {
+        let used_max = (call_time.end - renewal.context.called_at) * CLOCK_RATE_MAX;
+        let left_secs_min = ttl_response.granted_ttl - used_max.div_ceil(SECOND) as i64;
+        if ttl_response.ttl < left_secs_min {
             return Err(call.violation(Guarantee::NoEarlyExpiry, "the reported TTL is too short"));
         }
     }

@@ -39,8 +39,8 @@ pub(super) fn check(
 ) -> Result<(), Violation> {
     let checker = Checker { history, model, conditions };
     for call in history.calls.iter().filter(|call| call.request.is_lock_or_election()) {
-        if let Some(why) = checker.contradiction(call) {
-            return Err(call.violation(Guarantee::LockFencing, why));
+        if let Some(reason) = checker.contradiction(call) {
+            return Err(call.violation(Guarantee::LockFencing, reason));
         }
         if call.response().is_some() {
             coverage.mark_exercised(Guarantee::LockFencing);
@@ -124,9 +124,11 @@ impl Checker<'_> {
             }
             // A timeout or the like says nothing about the queue.
             (_, None) if !is_rejected => true,
-            (Request::Leader(asked) | Request::Observe(asked), Some(Response::Leader(told))) => {
-                revisions.any(|revision| self.first_in_queue(&asked.name, revision) == told.kv)
-            }
+            (
+                Request::Leader(asked) | Request::Observe(asked),
+                Some(Response::Leader(ttl_response)),
+            ) => revisions
+                .any(|revision| self.first_in_queue(&asked.name, revision) == ttl_response.kv),
             // "No leader" requires an empty queue.
             (Request::Leader(asked), _) => {
                 revisions.any(|revision| self.first_in_queue(&asked.name, revision).is_none())
@@ -183,9 +185,11 @@ impl Checker<'_> {
         }
 
         // Without a fault, a caller that is first in the queue must get its response promptly.
-        let Range { start: called, end: returned } = call.context.time();
-        let due = returned.saturating_sub(self.conditions.timing.response);
-        if called < due && self.conditions.is_fault_free(call.context.member, called..returned) {
+        let Range { start: called_at, end: returned_at } = call.context.time();
+        let due = returned_at.saturating_sub(self.conditions.timing.response);
+        if called_at < due
+            && self.conditions.is_fault_free(call.context.member, called_at..returned_at)
+        {
             let revision = self.model.states[self.history.committed_at(due)].revisions.newest;
             if self.first_in_queue(name, revision).is_some_and(|kv| kv.key == key) {
                 return Some("the request blocked despite being first in the queue");

@@ -28,7 +28,7 @@ pub(super) fn check(history: &History, call: &Call) -> Result<(), Violation> {
 
     // Go back from the return of the call to the configuration that was in effect at its start.
     for (index, members) in history.configurations.range(..=window.last).rev() {
-        if fits(call, members, history.limits_of(&call.context).learners) {
+        if is_outcome_possible(call, members, history.limits_of(&call.context).learners) {
             return Ok(());
         }
         if *index <= first {
@@ -62,7 +62,7 @@ fn has_become_leader(history: &History, call: &Call, target_id: u64) -> bool {
 }
 
 /// Whether the outcome of a call is possible in this configuration.
-fn fits(call: &Call, members: &Configuration, learners_max: usize) -> bool {
+fn is_outcome_possible(call: &Call, members: &Configuration, learners_max: usize) -> bool {
     if let Some(response) = call.response() {
         return shows_effect(&call.request, response, members);
     }

@@ -25,9 +25,9 @@ pub(super) fn check(calls: &[Call], coverage: &mut Coverage) -> Result<(), Viola
     let mut made_revisions = BTreeSet::new();
     for (call, response) in succeeded {
         // Find the highest revision of all calls that returned before this one began.
-        let called = call.context.called;
+        let called_at = call.context.called_at;
         while let Some((_, earlier)) =
-            by_return.next_if(|(other, _)| other.context.time().end < called)
+            by_return.next_if(|(other, _)| other.context.time().end < called_at)
         {
             seen_revision = seen_revision.max(earlier.revision());
         }
@@ -40,8 +40,8 @@ pub(super) fn check(calls: &[Call], coverage: &mut Coverage) -> Result<(), Viola
         // A read must see at least that revision, and a write must create a higher one.
         let has_written = has_written(response);
         if response.revision() < seen_revision + i64::from(has_written) {
-            let why = format!("a client had seen revision {seen_revision} before");
-            return Err(call.violation(Guarantee::Linearizability, &why));
+            let reason = format!("a client had seen revision {seen_revision} before");
+            return Err(call.violation(Guarantee::Linearizability, &reason));
         }
         if has_written && !made_revisions.insert(response.revision()) {
             return Err(

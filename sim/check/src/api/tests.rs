@@ -294,8 +294,8 @@ fn an_event_after_a_revoked_permission_is_rejected() {
 fn revisions_must_respect_real_time_order() {
     // The put of revision 2 now begins after a read has returned revision 5.
     assert_violates(Guarantee::Linearizability, |history| {
-        history.calls[PERMITTED_READ].context.returned = Some(1);
-        history.calls[FIRST_PUT].context.called = 2;
+        history.calls[PERMITTED_READ].context.returned_at = Some(1);
+        history.calls[FIRST_PUT].context.called_at = 2;
     });
 }
 
@@ -389,12 +389,12 @@ fn a_header_with_a_wrong_id_or_an_old_term_is_rejected() {
 
 /// Reports `ttl` as remaining one second after the ten-second grant.
 fn report_ttl(history: &mut History, ttl: i64) {
-    history.calls[1].context.returned = Some(0);
+    history.calls[1].context.returned_at = Some(0);
 
     let response =
         with!(LeaseTimeToLiveResponse { header: header(2), id: LEASE, ttl: ttl, granted_ttl: 10 });
     history.calls.push(Call {
-        context: Context { called: SECOND, returned: Some(SECOND), ..context(2, 2) },
+        context: Context { called_at: SECOND, returned_at: Some(SECOND), ..context(2, 2) },
         request: crate::history::requests::time_to_live(LEASE),
         outcome: Some(Ok(Response::LeaseTimeToLive(response))),
     });
@@ -418,7 +418,7 @@ fn save_ttl(history: &mut History, secs: u64) {
 
     history.streams.clear();
     history.calls.truncate(2);
-    history.calls[1].context.returned = Some(0);
+    history.calls[1].context.returned_at = Some(0);
 }
 
 #[test]

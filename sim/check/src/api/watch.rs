@@ -76,7 +76,7 @@ pub(super) fn check(
 
     // If no fault affected the member when the stream was closed, it must have sent everything
     // that was committed or requested one response time earlier.
-    let Some(closed) = context.returned else { return Ok(()) };
+    let Some(closed) = context.returned_at else { return Ok(()) };
     let due = closed.saturating_sub(conditions.timing.response);
     let is_read_promptly = !stream.is_slow && stream.error.is_none();
     if !is_read_promptly || !conditions.is_fault_free(context.member, due..closed) {
@@ -99,8 +99,11 @@ pub(super) fn check(
         verdict = verdict.and_then(|()| checker.check_progress_notified(since, revision));
     }
 
-    if was_always_fault_free && let Some(asked) = checker.last_answerable_progress_request(due) {
-        let is_answered = responses.iter().any(|(at, it)| *at > asked && it.watch_id == NO_ID);
+    if was_always_fault_free
+        && let Some(requested_at) = checker.last_answerable_progress_request(due)
+    {
+        let is_answered =
+            responses.iter().any(|(at, it)| *at > requested_at && it.watch_id == NO_ID);
         let reason = "a progress request has no response";
         verdict = verdict.and(ensure(is_answered, Guarantee::TimelyEvents, reason));
         coverage.reach("progress response required");
@@ -122,7 +125,7 @@ fn cancels(request: &RequestUnion, id: i64) -> bool {
 
 /// The range request that needs the same permission as a watcher. An empty key stands for the
 /// smallest key.
-fn as_read(request: &WatchCreateRequest) -> Request {
+fn equivalent_read(request: &WatchCreateRequest) -> Request {
     let key = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key.clone() };
     Request::Range(RangeRequest { key, range_end: request.range_end.clone(), ..Default::default() })
 }
@@ -295,13 +298,13 @@ impl<'a> Checker<'a> {
         // The format is Go's: "rpc error: code = CODE desc = TEXT".
         let Some((_, text)) = cancel_reason.split_once("desc = ") else { return false };
         let Some(error) = rejection(text) else { return false };
-        self.model.may_deny(self.states, &self.stream.context, &as_read(request), &error)
+        self.model.may_deny(self.states, &self.stream.context, &equivalent_read(request), &error)
     }
 
     /// Whether the caller was permitted to read the keys of a watcher, at `revision` or later.
     fn may_read(&self, request: &WatchCreateRequest, revision: i64) -> bool {
         let context = &self.stream.context;
-        let read = as_read(request);
+        let read = equivalent_read(request);
         let mut states = self.states.iter().filter(|state| state.revisions.newest >= revision);
         if states.clone().any(|state| self.model.permits(state, context, &read)) {
             return true;

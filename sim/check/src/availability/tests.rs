@@ -23,7 +23,8 @@ fn passes(change: impl FnOnce(&mut History)) -> bool {
         cuts: vec![(0, 1)],
         ..Degradation::default()
     };
-    let plan = Plan { options: Options::shipped(5), condition: Some(condition), ..Plan::idle(1) };
+    let plan =
+        Plan { options: Options::production(5), condition: Some(condition), ..Plan::idle(1) };
 
     let mut history =
         History { elections: vec![(SECOND, 0), (9 * SECOND, 2)], ..History::default() };
@@ -32,8 +33,8 @@ fn passes(change: impl FnOnce(&mut History)) -> bool {
 }
 
 fn context(member: usize, secs: Range<u64>) -> Context {
-    let returned = Some(secs.end * SECOND);
-    Context { member, called: secs.start * SECOND, returned, ..Context::default() }
+    let returned_at = Some(secs.end * SECOND);
+    Context { member, called_at: secs.start * SECOND, returned_at, ..Context::default() }
 }
 
 fn put(member: usize, secs: Range<u64>) -> Call {
@@ -109,7 +110,7 @@ fn lease_may_expire_while_awaiting_a_late_leadership_transfer() {
         stalls: Some(Stalls { for_ms: 594, pause_ms: 1_846 }),
         ..Degradation::default()
     };
-    let options = Options { heartbeat_ms: 50, election_ms: 500, ..Options::shipped(5) };
+    let options = Options { heartbeat_ms: 50, election_ms: 500, ..Options::production(5) };
     let plan = Plan { options, condition: Some(condition), ..Plan::idle(1) };
 
     let expire_lease_on = |member| {
@@ -145,7 +146,8 @@ fn write_through_a_healthy_follower_must_survive_the_transfer() {
         disks: vec![Frozen, Healthy, Healthy],
         ..Degradation::default()
     };
-    let plan = Plan { options: Options::shipped(3), condition: Some(condition), ..Plan::idle(1) };
+    let plan =
+        Plan { options: Options::production(3), condition: Some(condition), ..Plan::idle(1) };
     let passes = |call| {
         let elections = vec![(SECOND, 0), (6 * SECOND, 2)];
         let history = History { elections, calls: vec![call], ..History::default() };

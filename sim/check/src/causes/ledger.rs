@@ -68,7 +68,7 @@ pub struct Ledger {
     voters: MemberSet,
     /// The member that was elected last, and whether it still leads.
     leader: usize,
-    leads: bool,
+    is_leader: bool,
     /// The time at which the leader became unable to lead while the other voters were able to
     /// replace it.
     failover_since: Option<Nanos>,
@@ -188,7 +188,7 @@ impl Ledger {
 
         let is_transferring = self.condition().leadership == Leadership::Transfer;
         self.leader = member;
-        self.leads = true;
+        self.is_leader = true;
         self.add_cause(
             if is_transferring { Cause::RecentTransfer } else { Cause::Election },
             ALL,
@@ -199,7 +199,7 @@ impl Ledger {
     /// Records that a member is not the leader. It is harmless to call this for a follower.
     pub fn stepped_down(&mut self, member: usize) {
         if member == self.leader {
-            self.leads = false;
+            self.is_leader = false;
         }
         self.update();
     }
@@ -310,7 +310,8 @@ impl Ledger {
                 && self.tolerance(item) >= Tolerance::Calls
                 && item.cause != Cause::Damage
         });
-        let has_working_leader = self.leads && self.is_quorum(!stuck) && !has(stuck, self.leader);
+        let has_working_leader =
+            self.is_leader && self.is_quorum(!stuck) && !has(stuck, self.leader);
 
         for item in &mut self.items {
             if item.until.is_some_and(|until| until <= self.now) {
@@ -541,10 +542,10 @@ impl Ledger {
         } else if self.affected_by(Cause::RecentTransfer)
             | self.affected_by(Cause::OperatorTransfer)
             != 0
-            || (self.leads && self.is_transfer_stuck())
+            || (self.is_leader && self.is_transfer_stuck())
         {
             Leadership::Transfer
-        } else if self.leads {
+        } else if self.is_leader {
             Leadership::Steady
         } else {
             Leadership::Failover
@@ -569,7 +570,7 @@ impl Ledger {
 
         // `elected` sets this flag. Any new disturbance of the leadership clears it.
         self.has_successor &= leadership == Leadership::Failover
-            && self.leads
+            && self.is_leader
             && self.candidacies == 0
             && self.failover_since.is_none()
             && self.affected_by(Cause::OperatorTransfer) == 0;

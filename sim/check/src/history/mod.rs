@@ -121,11 +121,11 @@ pub struct Context {
     pub member: usize,
     /// The ID of that member, once it has one.
     pub member_id: Option<u64>,
-    pub called: Nanos,
+    pub called_at: Nanos,
     /// The members' clocks at that time.
     pub clocks: Clocks,
     /// `None` for a call that is still open.
-    pub returned: Option<Nanos>,
+    pub returned_at: Option<Nanos>,
     /// A load-balancing client chose this member, because its connection was ready.
     pub is_balanced: bool,
     /// The value of `grpc-timeout`.
@@ -152,7 +152,7 @@ pub struct Context {
 impl Context {
     /// The time in which the call was open.
     pub fn time(&self) -> Range<Nanos> {
-        self.called..self.returned.unwrap_or(Nanos::MAX)
+        self.called_at..self.returned_at.unwrap_or(Nanos::MAX)
     }
 }
 
@@ -181,12 +181,12 @@ impl Call {
     }
 
     /// The violation of a guarantee by this call.
-    pub fn violation(&self, guarantee: Guarantee, why: &str) -> Violation {
+    pub fn violation(&self, guarantee: Guarantee, reason: &str) -> Violation {
         let Call { context, request, outcome } = self;
         let member = context.member;
         let details = format!("{request:?} -> {outcome:?} with {context:?}");
-        let text = format!("m{member} {self}: {why}{DETAILS}{details}");
-        Violation::new(guarantee, Some(context.called), text)
+        let text = format!("m{member} {self}: {reason}{DETAILS}{details}");
+        Violation::new(guarantee, Some(context.called_at), text)
     }
 }
 

@@ -23,9 +23,9 @@ pub struct Corruption {
 }
 
 impl Corruption {
-    /// Whether a call that began at `called` may have read a corrupt state.
-    pub fn taints(&self, called: Nanos) -> bool {
-        self.since.is_some() || called < self.until
+    /// Whether a call that began at `called_at` may have read a corrupt state.
+    pub fn taints(&self, called_at: Nanos) -> bool {
+        self.since.is_some() || called_at < self.until
     }
 }
 
@@ -33,12 +33,12 @@ impl Corruption {
 ///
 /// # Errors
 /// Returns a `CorruptionContained` violation if the request began during quarantine.
-pub fn check(corruption: &Corruption, member: usize, called: Nanos) -> Result<(), Violation> {
-    if corruption.quarantined_at.is_none_or(|since| called <= since) {
+pub fn check(corruption: &Corruption, member: usize, called_at: Nanos) -> Result<(), Violation> {
+    if corruption.quarantined_at.is_none_or(|since| called_at <= since) {
         return Ok(());
     }
     let text = format!("member {member} served a client while quarantined");
-    Err(Violation::new(Guarantee::CorruptionContained, Some(called), text))
+    Err(Violation::new(Guarantee::CorruptionContained, Some(called_at), text))
 }
 
 /// The violation if a member's corruption lasted too long.

@@ -152,7 +152,7 @@ impl Raft {
     /// Passes a fact to the method that checks and stores facts of its kind.
     fn record(&mut self, member: usize, fact: Fact) -> Verdict {
         match fact {
-            Fact::Forced { index } => self.forced(member, index),
+            Fact::Forced { index } => self.handle_forced_new_cluster(member, index),
             Fact::Started => self.facts(member).applied = 0,
             Fact::Damaged => self.facts(member).forget_durable_state(),
             Fact::CheckpointsCorrupted => self.facts(member).checkpoints_corrupted = true,
@@ -161,38 +161,47 @@ impl Raft {
             Fact::Persisted { last_index } => self.facts(member).set_log_end(last_index),
 
             Fact::Members { index, voters, learners, removed } => {
-                self.members_changed(member, index, Configuration { voters, learners, removed })?;
+                self.check_configuration(
+                    member,
+                    index,
+                    Configuration { voters, learners, removed },
+                )?;
             }
             Fact::ChangeProposed { index, term, commit, applied } => {
                 let change = ProposedChange { leader: member, term, index };
-                self.change_proposed(change, commit, applied)?;
+                self.check_proposed_change(change, commit, applied)?;
             }
-            Fact::Leads { term, id } => self.leads(member, term, id)?,
+            Fact::Leads { term, id } => self.check_leader(member, term, id)?,
             Fact::HardState { term, vote, commit } => {
-                self.hard_state(member, term, vote, commit)?;
+                self.check_hard_state(member, term, vote, commit)?;
             }
             Fact::Recovered { term, vote, last_index, commit } => {
-                self.recovered(member, term, vote, last_index, commit)?;
+                self.check_recovered_state(member, term, vote, last_index, commit)?;
             }
             Fact::Loaded { index, revision, state_hash } => {
-                self.loaded(member, index, revision, state_hash)?;
+                self.check_loaded_state(member, index, revision, state_hash)?;
             }
             Fact::Checkpointed { index, revision, state_hash } => {
-                self.checkpointed(member, index, revision, state_hash)?;
+                self.check_checkpoint(member, index, revision, state_hash)?;
             }
-            Fact::Installed { index, term } => self.installed(member, index, term)?,
+            Fact::Installed { index, term } => {
+                self.check_installed_snapshot(member, index, term)?
+            }
             Fact::Committed { index, term, checksum } => {
-                self.commit(index, CommittedEntry { term, checksum, reporter: member })?;
+                self.check_commit(index, CommittedEntry { term, checksum, reporter: member })?;
             }
             Fact::Applied { index, term, revision, state_hash } => {
-                self.apply(index, AppliedEntry { term, revision, state_hash, reporter: member })?;
+                self.check_apply(
+                    index,
+                    AppliedEntry { term, revision, state_hash, reporter: member },
+                )?;
             }
         }
         Ok(())
     }
 
     /// Handles `--force-new-cluster` on `member`: forgets all entries after `last_applied`.
-    fn forced(&mut self, member: usize, last_applied: u64) {
+    fn handle_forced_new_cluster(&mut self, member: usize, last_applied: u64) {
         self.sole_survivor = Some(member);
 
         self.committed.retain(|index, _| *index <= last_applied);
@@ -225,9 +234,9 @@ impl Raft {
     }
 
     /// Whether `member` has the state that the others had at its index.
-    pub fn agrees(&self, member: usize) -> bool {
+    pub fn has_agreed_state(&self, member: usize) -> bool {
         let Some((index, revision, state_hash)) = self.last_applied(member) else { return false };
-        self.applied.get(&index).is_some_and(|known| known.has_state(revision, state_hash))
+        self.applied.get(&index).is_some_and(|recorded| recorded.has_state(revision, state_hash))
     }
 
     /// How many terms had a leader.
@@ -288,7 +297,7 @@ impl Raft {
 
     /// Checks that all members report the same configuration after an entry, and that it is a
     /// legal successor of the previous one.
-    fn members_changed(&mut self, member: usize, index: u64, new: Configuration) -> Verdict {
+    fn check_configuration(&mut self, member: usize, index: u64, new: Configuration) -> Verdict {
         if new.removed & (new.voters | new.learners) != 0 {
             let text = format!("entry {index} re-adds a removed member: {new:x?}");
             return fail(Guarantee::MembershipSafety, text);
@@ -300,9 +309,9 @@ impl Raft {
             return Ok(());
         }
 
-        let known = *self.configurations.entry(index).or_insert(new);
-        if known != new {
-            let text = format!("after {index} member {member} has {new:x?}, others {known:x?}");
+        let recorded = *self.configurations.entry(index).or_insert(new);
+        if recorded != new {
+            let text = format!("after {index} member {member} has {new:x?}, others {recorded:x?}");
             return fail(Guarantee::MembershipSafety, text);
         }
         self.check_transition(index, new)
@@ -346,8 +355,14 @@ impl Raft {
     }
 
     /// Checks a proposed membership change: the leader must have applied its previous one, and
-    /// have committed an entry of its own term. `commit` and `applied` are the leader's indexes.
-    fn change_proposed(&mut self, change: ProposedChange, commit: u64, applied: u64) -> Verdict {
+    /// have committed an entry of its own term. `check_commit` and `applied` are the leader's
+    /// indexes.
+    fn check_proposed_change(
+        &mut self,
+        change: ProposedChange,
+        commit: u64,
+        applied: u64,
+    ) -> Verdict {
         let previous = self.last_changes.insert(change.leader, change);
         if let Some(previous) = previous
             && previous.term == change.term
@@ -384,7 +399,7 @@ impl Raft {
     /// Checks that a term has one leader, and that this leader has the durable votes of a quorum. A
     /// vote that is lost in a crash could be given twice. `member` is the leader's number in the
     /// simulator, and `id` is its member ID, which the votes name.
-    fn leads(&mut self, member: usize, term: u64, id: u64) -> Verdict {
+    fn check_leader(&mut self, member: usize, term: u64, id: u64) -> Verdict {
         if let Some(other) = self.leaders.insert(term, member)
             && other != member
         {
@@ -433,7 +448,7 @@ impl Raft {
 
     /// Checks that a member's term and commit index never decrease, and that it votes once per
     /// term.
-    fn hard_state(&mut self, member: usize, term: u64, vote: u64, commit: u64) -> Verdict {
+    fn check_hard_state(&mut self, member: usize, term: u64, vote: u64, commit: u64) -> Verdict {
         let facts = self.facts(member);
         if term < facts.term {
             let text = format!("member {member} went from term {} back to {term}", facts.term);
@@ -460,7 +475,7 @@ impl Raft {
     }
 
     /// Checks that everything that was reported as durable is there after a crash.
-    fn recovered(
+    fn check_recovered_state(
         &mut self,
         member: usize,
         term: u64,
@@ -512,7 +527,13 @@ impl Raft {
     }
 
     /// Checks that the state of a loaded checkpoint is the one that results from applying the log.
-    fn loaded(&mut self, member: usize, index: u64, revision: i64, state_hash: u64) -> Verdict {
+    fn check_loaded_state(
+        &mut self,
+        member: usize,
+        index: u64,
+        revision: i64,
+        state_hash: u64,
+    ) -> Verdict {
         // No entry produced a restored state, so the members only have to agree on it.
         if self.restored_at == Some(index) {
             let entry =
@@ -520,13 +541,13 @@ impl Raft {
             self.applied.entry(index).or_insert(entry);
         }
 
-        let known = self.applied.get(&index).copied();
+        let recorded = self.applied.get(&index).copied();
         let facts = self.facts(member);
         facts.applied = index;
         facts.state = Some((index, revision, state_hash));
 
         // Loading an empty or a correct state repairs a member that the simulator has corrupted.
-        if index == 0 || known.is_some_and(|known| known.has_state(revision, state_hash)) {
+        if index == 0 || recorded.is_some_and(|recorded| recorded.has_state(revision, state_hash)) {
             facts.corrupted = false;
             return Ok(());
         }
@@ -534,7 +555,7 @@ impl Raft {
             return Ok(());
         }
 
-        let Some(known) = known else {
+        let Some(recorded) = recorded else {
             let text =
                 format!("member {member} has a checkpoint at {index}, which no member has applied");
             return fail(Guarantee::StateMachineSafety, text);
@@ -542,37 +563,43 @@ impl Raft {
         let text = format!(
             "the checkpoint of member {member} at {index}: revision {revision}, state \
              {state_hash:016x}; member {} had revision {}, state {:016x}",
-            known.reporter, known.revision, known.state_hash
+            recorded.reporter, recorded.revision, recorded.state_hash
         );
         fail(Guarantee::StateMachineSafety, text)
     }
 
     /// Checks that a new checkpoint holds the state after its last entry, and nothing of the next
     /// one. A restart would show the difference, but few checkpoints are ever loaded.
-    fn checkpointed(&self, member: usize, index: u64, revision: i64, state_hash: u64) -> Verdict {
-        let Some(known) = self.applied.get(&index) else { return Ok(()) };
-        if known.has_state(revision, state_hash) || self.is_corrupted(member) {
+    fn check_checkpoint(
+        &self,
+        member: usize,
+        index: u64,
+        revision: i64,
+        state_hash: u64,
+    ) -> Verdict {
+        let Some(recorded) = self.applied.get(&index) else { return Ok(()) };
+        if recorded.has_state(revision, state_hash) || self.is_corrupted(member) {
             return Ok(());
         }
 
         let text = format!(
             "member {member} wrote a checkpoint at {index} with revision {revision}, state \
              {state_hash:016x}; after that entry member {} had revision {}, state {:016x}",
-            known.reporter, known.revision, known.state_hash
+            recorded.reporter, recorded.revision, recorded.state_hash
         );
         fail(Guarantee::StateMachineSafety, text)
     }
 
     /// Checks that an installed snapshot ends with the committed entry at its index. From now on,
     /// the entries up to there count as durable and committed on the member.
-    fn installed(&mut self, member: usize, index: u64, term: u64) -> Verdict {
-        if let Some(known) = self.committed.get(&index)
-            && known.term != term
+    fn check_installed_snapshot(&mut self, member: usize, index: u64, term: u64) -> Verdict {
+        if let Some(recorded) = self.committed.get(&index)
+            && recorded.term != term
         {
             let text = format!(
                 "member {member} installed {index} of term {term}; member {} committed it in \
                  term {}",
-                known.reporter, known.term
+                recorded.reporter, recorded.term
             );
             return fail(Guarantee::LogMatching, text);
         }
@@ -608,20 +635,20 @@ impl Raft {
     }
 
     /// Checks that a committed entry is durable on a quorum, and the same on all members.
-    fn commit(&mut self, index: u64, entry: CommittedEntry) -> Verdict {
+    fn check_commit(&mut self, index: u64, entry: CommittedEntry) -> Verdict {
         let member = entry.reporter;
         if !self.committed.contains_key(&index) {
             self.check_durable_on_quorum(member, index)?;
         }
 
-        let known = *self.committed.entry(index).or_insert(entry);
-        if known.term != entry.term || known.checksum != entry.checksum {
+        let recorded = *self.committed.entry(index).or_insert(entry);
+        if recorded.term != entry.term || recorded.checksum != entry.checksum {
             let text = format!(
                 "at index {index} member {member} committed (term, checksum) {:x?}, member \
                  {} {:x?}",
                 (entry.term, entry.checksum),
-                known.reporter,
-                (known.term, known.checksum)
+                recorded.reporter,
+                (recorded.term, recorded.checksum)
             );
             return fail(Guarantee::LogMatching, text);
         }
@@ -634,7 +661,7 @@ impl Raft {
     }
 
     /// Checks that a member applies entries without gaps, and reaches the same state as the others.
-    fn apply(&mut self, index: u64, entry: AppliedEntry) -> Verdict {
+    fn check_apply(&mut self, index: u64, entry: AppliedEntry) -> Verdict {
         let member = entry.reporter;
         let facts = self.facts(member);
         // 0 means that this process has applied nothing yet, so it may begin at any index.
@@ -651,8 +678,8 @@ impl Raft {
         }
 
         // The first report of an index is the reference for all later ones.
-        let known = *self.applied.entry(index).or_insert(entry);
-        if known.term == entry.term && known.has_state(entry.revision, entry.state_hash) {
+        let recorded = *self.applied.entry(index).or_insert(entry);
+        if recorded.term == entry.term && recorded.has_state(entry.revision, entry.state_hash) {
             return Ok(());
         }
 
@@ -662,10 +689,10 @@ impl Raft {
             entry.term,
             entry.revision,
             entry.state_hash,
-            known.reporter,
-            known.term,
-            known.revision,
-            known.state_hash
+            recorded.reporter,
+            recorded.term,
+            recorded.revision,
+            recorded.state_hash
         );
         fail(Guarantee::StateMachineSafety, text)
     }

@@ -67,7 +67,8 @@ impl Model {
         }
         let initial = &local[0].auth;
         let has_auth_changed = local.iter().any(|state| {
-            state.auth.is_enabled != initial.is_enabled || state.auth.changes != initial.changes
+            state.auth.is_enabled != initial.is_enabled
+                || state.auth.change_count != initial.change_count
         });
         let was_auth_off = local.iter().any(|state| !state.auth.is_enabled);
         let has_token = context.token.is_some();

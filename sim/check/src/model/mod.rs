@@ -267,8 +267,8 @@ impl Model {
         // Access to keys is rejected if users or roles have changed since the token was checked.
         // Only root's lease requests are exempt.
         let is_exempt = !is_kv_request && state.auth.is_root(&logged.username);
-        // The current auth revision is `changes + 1`, so `<= changes` means an older one.
-        let is_outdated = has_user && logged.auth_revision <= state.auth.changes;
+        // The current auth revision is `change_count + 1`, so `<= change_count` means an older one.
+        let is_outdated = has_user && logged.auth_revision <= state.auth.change_count;
         if accesses_keys && is_outdated && !is_exempt {
             errors.push(Error::AuthOldRevision);
         }
@@ -494,9 +494,9 @@ impl Model {
             Request::AuthStatus(_) => Ok(Response::AuthStatus(AuthStatusResponse {
                 header,
                 enabled: auth.is_enabled,
-                auth_revision: auth.changes + 1,
+                auth_revision: auth.change_count + 1,
             })),
-            Request::Authenticate(asked) => authenticate(auth, asked),
+            Request::Authenticate(login) => authenticate(auth, login),
             Request::UserGet(get) => match auth.users.get(&get.name) {
                 Some(user) => {
                     let roles = user.roles.iter().cloned().collect();
@@ -607,11 +607,11 @@ fn hash_kv(revisions: Revisions, revision: i64) -> Result<Response, Error> {
 }
 
 /// The expected response to Authenticate, without the token.
-fn authenticate(auth: &Users, asked: &AuthenticateRequest) -> Result<Response, Error> {
+fn authenticate(auth: &Users, login: &AuthenticateRequest) -> Result<Response, Error> {
     require(auth.is_enabled, Error::AuthNotEnabled)?;
-    let user = auth.users.get(&asked.name).ok_or(Error::AuthFailed)?;
+    let user = auth.users.get(&login.name).ok_or(Error::AuthFailed)?;
     let hash = user.password.as_ref().ok_or(Error::NoPasswordUser)?;
-    require(is_hash_of(hash, &asked.password), Error::AuthFailed)?;
+    require(is_hash_of(hash, &login.password), Error::AuthFailed)?;
     Ok(Response::Authenticate(Default::default()))
 }
 

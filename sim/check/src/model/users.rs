@@ -22,8 +22,8 @@ pub(crate) struct User {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Users {
     pub is_enabled: bool,
-    /// The number of changes so far. The auth revision is `changes + 1`.
-    pub changes: u64,
+    /// The number of changes so far. The auth revision is `change_count + 1`.
+    pub change_count: u64,
     pub users: BTreeMap<String, User>,
     pub roles: BTreeMap<String, Permissions>,
     /// The user name of each valid token.
@@ -148,7 +148,7 @@ impl Users {
         };
 
         if bumps_revision {
-            self.changes += 1;
+            self.change_count += 1;
         }
         Ok(())
     }

@@ -35,7 +35,7 @@ struct Probed {
 /// Builds the instrumented simulator, and replaces this process by it, with the same arguments.
 /// Only the known bugs and the files whose path starts with one of `prefixes` are instrumented.
 /// Does nothing if this process is instrumented already.
-fn become_instrumented(prefixes: &[String]) -> Result<()> {
+fn exec_instrumented(prefixes: &[String]) -> Result<()> {
     let is_instrumented = probe::SITES.lines().next().is_some();
     if is_instrumented {
         return Ok(());

@@ -5,7 +5,7 @@
 //! Raft fuzzer seeds counts as one plan.
 
 use super::case::{Case, CaseResult};
-use super::{MARK_EQUAL, become_instrumented, cpu_time, on_threads, probe, run_probed};
+use super::{MARK_EQUAL, cpu_time, exec_instrumented, on_threads, probe, run_probed};
 use crate::files::{self, FileError};
 use crate::incident::{self, INCIDENTS, Incident};
 use crate::sweep::Plans;
@@ -148,7 +148,7 @@ impl std::fmt::Display for Verdict {
 pub(crate) fn run(args: &Args) -> Result<()> {
     let kind = args.names.first().map_or("", String::as_str);
     let only_known_bugs = matches!(kind, "known" | "incidents");
-    become_instrumented(if only_known_bugs { &[] } else { &args.paths })?;
+    exec_instrumented(if only_known_bugs { &[] } else { &args.paths })?;
     if kind == "incidents" {
         return check_incidents(args);
     }

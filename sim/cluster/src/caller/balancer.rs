@@ -78,7 +78,7 @@ async fn send(
     mut sender: Sender,
     request: hyper::Request<Body>,
 ) -> Result<hyper::Response<Body>, Status> {
-    let mut failure = match sender.try_send_request(http::addressed(request)).await {
+    let mut failure = match sender.try_send_request(http::with_authority(request)).await {
         Ok(response) => return Ok(response.map(Body::new)),
         Err(failure) => failure,
     };

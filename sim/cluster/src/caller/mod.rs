@@ -329,11 +329,11 @@ impl Caller {
     /// Calls Authenticate once. Returns the token and the time of the request, or `None` on
     /// failure.
     pub async fn log_in(&mut self, member: usize, name: &str, password: &str) -> Option<Token> {
-        let asked = self.event_log().now();
+        let requested_at = self.event_log().now();
         let request = AuthenticateRequest { name: name.into(), password: password.into() };
         let channel = self.channel(member);
         match self.attempt(self.context(member), channel, Request::Authenticate(request)).await {
-            Ok(Response::Authenticate(logged_in_at)) => Some((logged_in_at.token, asked)),
+            Ok(Response::Authenticate(logged_in_at)) => Some((logged_in_at.token, requested_at)),
             _ => None,
         }
     }

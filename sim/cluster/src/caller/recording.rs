@@ -35,7 +35,7 @@ impl Drop for OpenCall {
         let event_log = self.cluster.event_log();
         let mut context = event_log.lock().history.calls[self.number].context.clone();
         complete(&self.cluster, &mut context);
-        event_log.returned(self.number, context, &self.outcome);
+        event_log.record_return(self.number, context, &self.outcome);
     }
 }
 
@@ -53,7 +53,7 @@ impl Caller {
             client: self.client,
             member,
             member_id: event_log.id_of(member),
-            called: self.event_log().now(),
+            called_at: self.event_log().now(),
             clocks: event_log.clocks(),
             logged_in_at: token.as_ref().map_or(0, |(_, at)| *at),
             token: token.map(|(token, _)| token),
@@ -78,8 +78,8 @@ impl Caller {
         request: Request,
         sent: impl Future<Output = Result<Response, Status>>,
     ) -> Result<Response, Status> {
-        let Context { member, called, .. } = context;
-        let number = self.event_log().called(context, request);
+        let Context { member, called_at, .. } = context;
+        let number = self.event_log().record_call(context, request);
 
         // If the member's checkpoint is overdue now, a put must not succeed before the next one.
         let backlog = Backlog::of(&self.cluster, member);
@@ -101,9 +101,9 @@ impl Caller {
         // corrupted state cannot be checked against the model, so it is recorded as unknown.
         let corruption = self.event_log().lock().corruption[member];
         if matches!(call.outcome, Ok(Response::Range(_) | Response::Put(_) | Response::Txn(_))) {
-            self.event_log().check(containment::check(&corruption, member, called));
+            self.event_log().check(containment::check(&corruption, member, called_at));
         }
-        if corruption.taints(called) {
+        if corruption.taints(called_at) {
             call.outcome = Err(Status::unknown(TAINTED));
         }
 
@@ -122,13 +122,13 @@ pub(super) fn complete(cluster: &Cluster, context: &mut Context) {
     let event_log = cluster.event_log().lock();
     let view = &event_log.members[context.member];
 
-    context.returned = Some(now);
-    context.had_leader = view.up && view.leader.is_some() && view.role_since < context.called;
+    context.returned_at = Some(now);
+    context.had_leader = view.up && view.leader.is_some() && view.role_since < context.called_at;
     context.limits = cluster.plan().is_scripted.then(|| Limits::of(&options));
     context.window.last = event_log.raft.highest_committed();
 
     // A member that restarts or loads a state during the call may go back to an earlier index.
-    if !view.up || view.loaded_at >= context.called {
+    if !view.up || view.loaded_at >= context.called_at {
         context.window.local = 0;
     }
 
@@ -142,7 +142,7 @@ pub(super) fn complete(cluster: &Cluster, context: &mut Context) {
     // A token's apparent age includes the skew between two members' wall clocks, each of which may
     // run at half to twice the true rate.
     let wall_times =
-        (0..cluster.members()).map(|member| cluster.clock(member).wall().as_nanos() as Nanos);
+        (0..cluster.slot_count()).map(|member| cluster.clock(member).wall().as_nanos() as Nanos);
     let skew = wall_times.clone().max().unwrap_or(0) - wall_times.min().unwrap_or(0);
     let ttl = options.number("auth-token-ttl", 300) * SECOND;
     // An unused token must have expired after 2.2 TTLs: two for the slowest clock, plus a margin.

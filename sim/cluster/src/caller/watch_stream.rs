@@ -119,14 +119,14 @@ impl WatchStream {
     /// Ends the stream, and adds it to the history.
     pub fn close(mut self) {
         complete(&self.cluster, &mut self.record.context);
-        let Context { client, member, called, .. } = self.record.context;
+        let Context { client, member, called_at, .. } = self.record.context;
         let count = self.record.responses.len();
         let event_log = self.cluster.event_log();
         event_log.line(format_args!("c{client} <- m{member} {count} watch responses"));
 
         // Events from a state that the simulator has corrupted can't be compared with the model.
         let mut event_log = event_log.lock();
-        if !event_log.corruption[member].taints(called) {
+        if !event_log.corruption[member].taints(called_at) {
             event_log.history.streams.push(self.record);
         }
     }

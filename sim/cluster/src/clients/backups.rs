@@ -37,12 +37,12 @@ pub(crate) async fn run(mut caller: Caller) {
         }
 
         let member = *schedule.pick(&caller.cluster.endpoints());
-        let called = caller.event_log().now();
+        let called_at = caller.event_log().now();
         let Ok(file) = save(&mut caller, member).await else { continue };
 
         caller.event_log().reach("backup taken");
         let image = images::of_backup(file).await;
-        images::record(caller.event_log(), member, called, image);
+        images::record(caller.event_log(), member, called_at, image);
     }
 }
 

@@ -19,7 +19,7 @@ use sim_check::causes::ledger::ALL;
 use sim_check::causes::{Cause, Timing};
 use sim_check::history::calls;
 use sim_check::history::calls::Request;
-use sim_fuzzers::requests::{FuzzedRequest, Fuzzer, Known};
+use sim_fuzzers::requests::{FuzzedRequest, Fuzzer, KnownState};
 use sim_machine::timer;
 use std::sync::atomic::AtomicI64;
 use std::time::Duration;
@@ -48,11 +48,11 @@ pub(crate) async fn run(mut caller: Caller) {
 }
 
 /// Real member IDs and a real revision for the fuzzer, so that its requests pass validation.
-fn known(cluster: &Cluster) -> Known {
+fn known(cluster: &Cluster) -> KnownState {
     let event_log = cluster.event_log().lock();
     let newest_leader = event_log.leaders.iter().flatten().last().copied();
     let members = event_log.current();
-    Known {
+    KnownState {
         members: members.into_iter().filter_map(|member| event_log.id_of(member)).collect(),
         leader: newest_leader.and_then(|leader| event_log.id_of(leader)).unwrap_or_default(),
         revision: AtomicI64::new(event_log.acknowledged_revision),

@@ -144,7 +144,7 @@ async fn observe(mut caller: Caller) {
     while caller.pause(20..=400).await {
         let member = caller.random_member();
         let context = caller.context(member);
-        let called = context.called;
+        let called_at = context.called_at;
         let request = with_metadata(&context, LeaderRequest { name: ELECTION.into() });
 
         let mut announcements = Vec::new();
@@ -160,7 +160,7 @@ async fn observe(mut caller: Caller) {
         drop(caller.record(context, Request::Stream("Observe"), read).await);
 
         let mut event_log = caller.event_log().lock();
-        if !event_log.corruption[member].taints(called) {
+        if !event_log.corruption[member].taints(called_at) {
             event_log.history.observed.push(announcements);
         }
     }

@@ -39,7 +39,7 @@ pub async fn start_added(cluster: Cluster) {
         return;
     }
     let empty_disks: Vec<_> =
-        (0..cluster.members()).map(|member| cluster.disk(member).durable_image()).collect();
+        (0..cluster.slot_count()).map(|member| cluster.disk(member).durable_image()).collect();
     // The true cluster ID, taken from the first initial member that is seen running.
     let mut cluster_id = None;
 
@@ -103,8 +103,8 @@ pub async fn change(cluster: &Cluster, action: &Action) {
     };
 
     // The membership counts as uncertain until the operator reports back.
-    let was_certain = !changes.uncertain;
-    changes.uncertain = true;
+    let was_certain = !changes.has_unconfirmed_change;
+    changes.has_unconfirmed_change = true;
 
     let (report, reported) = tokio::sync::oneshot::channel();
     let fault = action.fault.clone();
@@ -160,7 +160,7 @@ impl Operator {
         let member = self.caller.random_member();
         self.caller.send(member, Request::MemberList(MemberListRequest { linearizable: true }));
         Changes {
-            uncertain: !(has_succeeded && was_certain),
+            has_unconfirmed_change: !(has_succeeded && was_certain),
             unconfirmed_adds: self.unconfirmed_adds,
         }
     }
@@ -187,7 +187,7 @@ impl Operator {
                 let is_removed = self.may_be_removed(slot) && self.remove(slot).await;
                 let is_gone = is_removed && self.event_log.lock().is_removed(slot);
                 if is_gone && loses_disk && self.has_quorum_without(slot) {
-                    self.lose(slot);
+                    self.destroy(slot);
                 }
                 is_removed
             }
@@ -197,8 +197,8 @@ impl Operator {
                     return false;
                 }
                 // If that is safe, the member fails before its removal, as in a real replacement.
-                if was_certain && self.may_lose(lost) {
-                    self.lose(lost);
+                if was_certain && self.may_destroy(lost) {
+                    self.destroy(lost);
                 }
                 let replaced =
                     self.remove(lost).await && self.add(slot, /* is_learner */ false).await;
@@ -212,7 +212,7 @@ impl Operator {
     }
 
     /// Destroys a member and its disk for the rest of the run.
-    fn lose(&self, member: usize) {
+    fn destroy(&self, member: usize) {
         self.event_log.line(format_args!("m{member} is lost with its disk"));
         self.event_log.lock().members[member].is_retired = true;
         self.cluster.kill_and_hold(member, /* power_cut */ true);
@@ -231,7 +231,7 @@ impl Operator {
     /// Whether this member may be destroyed before its removal. A member removed by an earlier
     /// change must be kept, because peers that have not applied that change may still need its
     /// vote.
-    fn may_lose(&self, lost: usize) -> bool {
+    fn may_destroy(&self, lost: usize) -> bool {
         self.has_quorum_without(lost) && !self.event_log.lock().is_removed(lost)
     }
 
@@ -352,14 +352,14 @@ impl Operator {
 
     /// Sends a request to a random member, or with `sends_to_two_members` to two concurrently.
     async fn call(&mut self, request: Request) -> Attempt {
-        let mut colleague = self.caller.fork();
+        let mut second_operator = self.caller.fork();
         let first = async { self.caller.call_any(request.clone()).await.map(drop) };
         if !self.sends_to_two_members {
             let result = first.await;
             return Attempt { is_conclusive: is_conclusive(&result), result };
         }
 
-        let second = async { colleague.call_any(request.clone()).await.map(drop) };
+        let second = async { second_operator.call_any(request.clone()).await.map(drop) };
         let (first, second) = futures::join!(first, second);
         Attempt {
             is_conclusive: is_conclusive(&first) && is_conclusive(&second),

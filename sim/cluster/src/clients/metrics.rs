@@ -59,8 +59,8 @@ enum MetricsError {
     NotIdle { name: &'static str },
     #[error("to count {count} calls as handled")]
     OpenCalls { count: f64 },
-    #[error("to count: {name} grew by {growth}, not by {least}")]
-    TooLittleGrowth { name: &'static str, growth: f64, least: f64 },
+    #[error("to count: {name} grew by {growth}, not by {growth_min}")]
+    TooLittleGrowth { name: &'static str, growth: f64, growth_min: f64 },
     #[error("to show that {name} is {expected}")]
     WrongRole { name: &'static str, expected: bool },
 }
@@ -154,10 +154,14 @@ impl Scrape {
     fn check(&self, before: &Scrape, cluster: &Cluster, member: usize) -> Result<(), MetricsError> {
         let event_log = cluster.event_log().lock();
         let in_cluster = if event_log.voters().len() > 1 { GROWTH_IN_CLUSTER } else { &[] };
-        for (name, least) in GROWTH.iter().chain(in_cluster) {
+        for (name, growth_min) in GROWTH.iter().chain(in_cluster) {
             let growth = self.get(name) - before.get(name);
-            if growth < *least {
-                return Err(MetricsError::TooLittleGrowth { name, growth, least: *least });
+            if growth < *growth_min {
+                return Err(MetricsError::TooLittleGrowth {
+                    name,
+                    growth,
+                    growth_min: *growth_min,
+                });
             }
         }
 

@@ -42,9 +42,9 @@ pub async fn free_space(caller: &mut Caller, member: usize) {
     for id in alarmed_members(caller, member).await {
         // Clear only the alarms of unknown IDs, and of current members that were not healed.
         let slot = caller.event_log().lock().ids.get(&id).copied();
-        let works = slot.is_some_and(|slot| caller.cluster.endpoints().contains(&slot));
+        let is_serving = slot.is_some_and(|slot| caller.cluster.endpoints().contains(&slot));
         let is_removed = slot.is_some_and(|slot| caller.event_log().lock().is_removed(slot));
-        if !works && !is_removed {
+        if !is_serving && !is_removed {
             drop(caller.call(member, requests::space_alarm(AlarmAction::Deactivate, id)).await);
         }
     }

@@ -54,7 +54,7 @@ pub(crate) async fn read(
     let address = SocketAddr::new(peer_address(member).ip(), port);
     let wire = if rng.chance(300) { http::http2(address, None) } else { http::http1(address) };
 
-    let called = event_log.now();
+    let called_at = event_log.now();
     let limit = if must_be_healthy { PAGE_TIMEOUT } else { Duration::from_secs(2) };
     let page = timer::timeout(limit, http::get(&wire, path)).await;
     let page = page.ok().and_then(Result::ok);
@@ -64,7 +64,7 @@ pub(crate) async fn read(
 
     let view = event_log.lock().members[member].clone();
     // This holds only if the member has had no leader for the whole request.
-    let is_leaderless = view.up && view.leader.is_none() && view.role_since < called;
+    let is_leaderless = view.up && view.leader.is_none() && view.role_since < called_at;
     let needs_leader = path == "/health" || path.starts_with("/readyz");
     let expects_json = healthy_text.starts_with('"');
 
@@ -84,7 +84,7 @@ pub(crate) async fn read(
 
     let excerpt: String = text.chars().take(300).collect();
     let text = format!("{path} at {address} {problem}: {code} {excerpt}");
-    event_log.record_violation(Violation::new(Guarantee::Observable, Some(called), text));
+    event_log.record_violation(Violation::new(Guarantee::Observable, Some(called_at), text));
 }
 
 /// The ports on which a member serves this path.

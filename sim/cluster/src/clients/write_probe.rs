@@ -17,7 +17,7 @@ pub(super) async fn run(mut caller: Caller) {
     let interval = workload.probe_ms * MILLISECOND;
     caller.pause(workload.start_ms..=workload.start_ms).await;
 
-    for turn in 0.. {
+    for round in 0.. {
         let until_tick = Duration::from_nanos(interval - caller.event_log().now() % interval);
         if until_tick >= caller.time_left() || caller.event_log().has_violation() {
             return;
@@ -30,7 +30,7 @@ pub(super) async fn run(mut caller: Caller) {
         }
 
         let members = caller.cluster.endpoints();
-        let member = members[turn % members.len()];
+        let member = members[round % members.len()];
         let mut value = caller.generator.value();
         // Stay below the smallest request size limit of any plan.
         value.truncate(100);

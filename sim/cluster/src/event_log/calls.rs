@@ -21,7 +21,7 @@ fn client_label(names: &BTreeMap<u64, String>, client: u64) -> impl Display {
 
 impl SharedEventLog {
     /// Adds a call that begins now to the history, and returns its number.
-    pub(crate) fn called(&self, context: Context, request: Request) -> usize {
+    pub(crate) fn record_call(&self, context: Context, request: Request) -> usize {
         let number = self.lock().history.calls.len();
         self.client_detail(&context, "->", format_args!("#{number} {request}"));
         self.lock().history.calls.push(Call { context, request, outcome: None });
@@ -40,7 +40,12 @@ impl SharedEventLog {
     /// trace. A success also advances `acknowledged_revision`, and may trigger a waiting fault.
     ///
     /// Fails the run if an added member has served data before applying its own addition.
-    pub fn returned(&self, number: usize, context: Context, outcome: &Result<Response, Status>) {
+    pub fn record_return(
+        &self,
+        number: usize,
+        context: Context,
+        outcome: &Result<Response, Status>,
+    ) {
         let Context { client, member, .. } = context;
         let now = self.now();
         let mut guard = self.lock();

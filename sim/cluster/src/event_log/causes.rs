@@ -100,7 +100,7 @@ impl SharedEventLog {
                 (Guarantee::StableLeadership, !condition.is_fault_free(member))
             }
             // A leader may always yield to its successor, whose candidacy was checked above.
-            Event::RoleChanged { role: RoleName::Follower, .. } if view.leads => {
+            Event::RoleChanged { role: RoleName::Follower, .. } if view.is_leader => {
                 let is_deposed = event_log.last_elected() != Some(member);
                 (Guarantee::StableLeadership, is_deposed || !is_steady)
             }

@@ -43,15 +43,16 @@ pub fn read_back(event_log: &SharedEventLog, member: usize, disk: &SimDisk) {
     }
 }
 
-/// Adds a loaded image to the history, or fails the run if it could not be loaded. `begun` is when
-/// the member began to write it. The image is ignored if injected corruption may have affected it.
-pub fn record(event_log: &SharedEventLog, member: usize, begun: Nanos, loaded: Loaded) {
-    if event_log.lock().corruption[member].taints(begun) {
+/// Adds a loaded image to the history, or fails the run if it could not be loaded. `started_at` is
+/// when the member began to write it. The image is ignored if injected corruption may have affected
+/// it.
+pub fn record(event_log: &SharedEventLog, member: usize, started_at: Nanos, loaded: Loaded) {
+    if event_log.lock().corruption[member].taints(started_at) {
         return;
     }
     match loaded {
         Ok(Some(image)) => {
-            event_log.lock().history.images.push(Image { member, at: begun, ..image })
+            event_log.lock().history.images.push(Image { member, at: started_at, ..image })
         }
         Ok(None) => {}
         Err(error) => {

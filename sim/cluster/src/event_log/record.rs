@@ -30,14 +30,14 @@ pub fn record(
     // The timeline ends with the latest event, response or violation.
     let last_event_at = events.last().map_or(0, |event| event.at);
     let numbered = histories.clone().flat_map(|history| history.calls.iter().enumerate());
-    let returns = numbered.clone().filter_map(|(_, call)| call.context.returned);
+    let returns = numbered.clone().filter_map(|(_, call)| call.context.returned_at);
     let violated_at = violation.and_then(|violation| violation.at);
     let end = returns.chain(violated_at).fold(last_event_at, Nanos::max);
 
     // A request that is still pending matters only if a violation has cut the run short.
-    let shown = numbered.filter(|(_, call)| call.outcome.is_some() || violation.is_some());
+    let visible_calls = numbered.filter(|(_, call)| call.outcome.is_some() || violation.is_some());
     let mut calls =
-        Vec::from_iter(shown.map(|(number, call)| {
+        Vec::from_iter(visible_calls.map(|(number, call)| {
             timeline_call(call, number, lane_name(plan, event_log, call), end)
         }));
     if plan.is_scripted {
@@ -85,7 +85,7 @@ pub fn record(
 
 /// Converts a call of the history for the timeline. A pending call lasts until `end`.
 fn timeline_call(call: &history::Call, number: usize, client: String, end: Nanos) -> Call {
-    let Context { member, called, returned, .. } = call.context;
+    let Context { member, called_at, returned_at, .. } = call.context;
     let outcome = match call.error() {
         None if call.outcome.is_none() => CallOutcome::Pending,
         None => CallOutcome::Succeeded,
@@ -101,8 +101,8 @@ fn timeline_call(call: &history::Call, number: usize, client: String, end: Nanos
         matches!(call.request, Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_));
     let description = format!("#{number} {call}");
     let error = call.error().map(str::to_string);
-    let returned = returned.unwrap_or(end.max(called));
-    Call { client, member, called, returned, outcome, error, is_write, description }
+    let returned_at = returned_at.unwrap_or(end.max(called_at));
+    Call { client, member, called_at, returned_at, outcome, error, is_write, description }
 }
 
 /// The name of the timeline row that shows `call`.
@@ -125,8 +125,8 @@ fn separate_concurrent_calls(calls: &mut [Call]) {
     for call in calls {
         let lanes = busy_until.entry(call.client.clone()).or_default();
         // Take the first free lane. If all are busy, calls overlap in the last one.
-        let lane = lanes.iter().position(|until| *until <= call.called).unwrap_or(LANES_MAX - 1);
-        lanes[lane] = lanes[lane].max(call.returned);
+        let lane = lanes.iter().position(|until| *until <= call.called_at).unwrap_or(LANES_MAX - 1);
+        lanes[lane] = lanes[lane].max(call.returned_at);
         if lane > 0 {
             call.client += &format!(" ({})", lane + 1);
         }
@@ -135,7 +135,7 @@ fn separate_concurrent_calls(calls: &mut [Call]) {
 
 /// The messages of one watch stream, with their times.
 fn watch(event_log: &EventLog, stream: &Stream) -> Watch {
-    let Context { client, member, called, returned, .. } = stream.context;
+    let Context { client, member, called_at, returned_at, .. } = stream.context;
     let description = match stream.requests.first() {
         Some((_, RequestUnion::CreateRequest(create))) => {
             format!(
@@ -151,8 +151,8 @@ fn watch(event_log: &EventLog, stream: &Stream) -> Watch {
             None => format!("watcher {client}"),
         },
         member,
-        opened: called,
-        closed: returned.unwrap_or(called),
+        opened: called_at,
+        closed: returned_at.unwrap_or(called_at),
         deliveries: stream
             .responses
             .iter()

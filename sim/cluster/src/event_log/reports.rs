@@ -265,8 +265,8 @@ impl SharedEventLog {
         }
 
         let view = &mut event_log.members[member];
-        let was_leader = view.leads;
-        view.leads = role == RoleName::Leader;
+        let was_leader = view.is_leader;
+        view.is_leader = role == RoleName::Leader;
         view.term = term;
         view.leader = leader;
         view.role_since = at;
@@ -366,7 +366,7 @@ impl SharedEventLog {
         if integrity == Integrity::Quarantined {
             event_log.members[member].was_quarantined = true;
             event_log.coverage.reach("corruption detected");
-            if event_log.members[member].leads {
+            if event_log.members[member].is_leader {
                 event_log.coverage.reach("leader detected its own corruption");
             }
         }
@@ -556,7 +556,7 @@ impl EventLog {
         self.ledger.elected(member);
 
         let mut views = self.members.iter().enumerate();
-        if views.any(|(other, view)| other != member && view.leads && view.term < term) {
+        if views.any(|(other, view)| other != member && view.is_leader && view.term < term) {
             self.coverage.reach("two concurrent leaders");
         }
 
@@ -593,7 +593,7 @@ impl EventLog {
         let removed_voters = new.removed & !old.removed & old.voters;
         if removed_voters != 0 {
             self.coverage.reach("member removed");
-            if each(removed_voters).any(|slot| self.members[slot].leads) {
+            if each(removed_voters).any(|slot| self.members[slot].is_leader) {
                 self.coverage.reach("leader removed");
             }
         }

@@ -130,7 +130,7 @@ struct Inner {
 #[derive(Default)]
 pub(crate) struct Changes {
     /// Some membership change is not known to have succeeded, and may still take effect.
-    pub(crate) uncertain: bool,
+    pub(crate) has_unconfirmed_change: bool,
     /// Slots with an unanswered MemberAdd request that may still take effect. A member removed from
     /// such a slot could be added again under another ID.
     pub(crate) unconfirmed_adds: BTreeSet<usize>,
@@ -194,7 +194,7 @@ impl Cluster {
     /// Installs hooks that notice when a real thread would block: on the disk, which fails the run,
     /// and in long computations, which pause the member.
     fn block_for_work(&self) {
-        for member in 0..self.members() {
+        for member in 0..self.slot_count() {
             // The cluster owns the disks and clocks, so a strong reference would be a cycle.
             let weak = Arc::downgrade(&self.inner);
             self.disk(member).on_blocked(move || {
@@ -265,7 +265,7 @@ impl Cluster {
 
     /// The maximum number of members in this run (`Plan::slots`), including those that are not
     /// added yet or already removed. `current` returns the actual membership.
-    pub fn members(&self) -> usize {
+    pub fn slot_count(&self) -> usize {
         self.inner.members.len()
     }
 
@@ -360,7 +360,11 @@ impl Cluster {
     /// afterwards only those whose faults have been ended.
     pub fn endpoints(&self) -> Vec<usize> {
         let event_log = self.event_log().lock();
-        if event_log.core.is_empty() { event_log.current() } else { event_log.core.clone() }
+        if event_log.healed_members.is_empty() {
+            event_log.current()
+        } else {
+            event_log.healed_members.clone()
+        }
     }
 
     /// Restarts a member on its second peer address, leaving the first unbound.
@@ -478,7 +482,7 @@ impl Cluster {
         if view.up && !self.state(member).has_exited {
             self.event_log().add_cause(Cause::Crash, 1 << member);
         }
-        if view.up && view.leads && power_cut {
+        if view.up && view.is_leader && power_cut {
             self.event_log().reach("leader crashed");
             if self.event_log().now() < view.elected_at + 100 * MILLISECOND {
                 self.event_log().reach("crash soon after election");
@@ -566,8 +570,8 @@ impl Cluster {
     }
 
     /// Sets whether the member is started with `--force-new-cluster` from now on.
-    pub fn set_forced(&self, member: usize, forced: bool) {
-        self.state(member).forced = forced;
+    pub fn set_forces_new_cluster(&self, member: usize, forces_new_cluster: bool) {
+        self.state(member).forces_new_cluster = forces_new_cluster;
     }
 
     /// Whether a `kill_and_hold` has not been released yet.

@@ -181,12 +181,12 @@ impl Host for Machine {
     }
 
     /// Adjusts the server's configuration to the plan.
-    fn fit(&self, mut server: ServerConfig) -> Result<ServerConfig, HostError> {
+    fn adjust_config(&self, mut server: ServerConfig) -> Result<ServerConfig, HostError> {
         if let Some(api) = self.kubernetes.clone() {
             let set = StatefulSet::new(&server.name, &server.peer_urls(), api)?;
             server.statefulset = Some(set);
         }
-        Ok(settings::fit(&self.options, self.is_old, server))
+        Ok(settings::adjust_config(&self.options, self.is_old, server))
     }
 
     fn start_failed(&self, error: &StartError) {

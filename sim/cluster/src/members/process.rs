@@ -62,7 +62,7 @@ pub struct SlotState {
     /// The plan corrupted its checkpoints.
     pub checkpoints_corrupt: bool,
     /// Whether to start with `--force-new-cluster`.
-    pub(super) forced: bool,
+    pub(super) forces_new_cluster: bool,
     /// The member has started successfully once, so its data directory records where the WAL is.
     pub has_started: bool,
     /// The number of tasks of the process when they were last counted.
@@ -215,7 +215,7 @@ impl Slot {
             cluster,
             token: TOKEN,
             joins: !self.is_initial_member(),
-            forces_new_cluster: self.state().forced,
+            forces_new_cluster: self.state().forces_new_cluster,
             names_wal_dir: options.separate_wal_dir && !omits_wal_dir,
             quota_bytes: options.quotas.get(member).copied().unwrap_or(0),
             checks_values: self.plan.hides_corruption(),

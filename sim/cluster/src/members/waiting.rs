@@ -21,7 +21,7 @@ pub fn agreed_leader(cluster: &Cluster, members: &[usize]) -> bool {
     let Some(leader) = event_log.members[members[0]].leader else { return false };
     let leading = &event_log.members[leader];
     leading.up
-        && leading.leads
+        && leading.is_leader
         && members.iter().all(|member| {
             let member = &event_log.members[*member];
             member.up && member.leader == Some(leader) && member.term == leading.term

@@ -81,7 +81,7 @@ fn with_window(address: SocketAddr, member_timeout: Option<Duration>, window_byt
     });
     Arc::new(move |request| {
         let connection = connection.clone();
-        let mut request = addressed(request);
+        let mut request = with_authority(request);
         Box::pin(async move {
             // hyper returns the request if the connection closes before it is sent. Retry once.
             for _ in 0..2 {
@@ -90,7 +90,7 @@ fn with_window(address: SocketAddr, member_timeout: Option<Duration>, window_byt
                     Ok(response) => return Ok(response.map(Body::new)),
                     Err(mut failure) => match failure.take_message() {
                         Some(unsent) => request = unsent,
-                        None => return Err(broken(failure.into_error())),
+                        None => return Err(connection_error(failure.into_error())),
                     },
                 }
             }
@@ -133,7 +133,7 @@ pub fn channel(address: SocketAddr, member_timeout: Option<Duration>) -> Channel
 }
 
 /// Adds the scheme and the host, which HTTP/2 needs, to a request that has only a path.
-pub(crate) fn addressed(mut request: Request<Body>) -> Request<Body> {
+pub(crate) fn with_authority(mut request: Request<Body>) -> Request<Body> {
     *request.uri_mut() = format!("http://{HOST}{}", request.uri()).parse().expect("a valid URI");
     request
 }
@@ -145,11 +145,11 @@ pub fn http1(address: SocketAddr) -> Wire {
             let socket = SimSocket::connect(address).await;
             let socket = socket.map_err(|_| Status::unavailable(NOT_SENT))?;
             let (mut sender, connection) =
-                http1::handshake(TokioIo::new(socket)).await.map_err(broken)?;
+                http1::handshake(TokioIo::new(socket)).await.map_err(connection_error)?;
             tokio::spawn(connection);
 
             request.headers_mut().entry("host").or_insert(HOST.parse().expect("a valid value"));
-            Ok(sender.send_request(request).await.map_err(broken)?.map(Body::new))
+            Ok(sender.send_request(request).await.map_err(connection_error)?.map(Body::new))
         })
     })
 }
@@ -164,6 +164,6 @@ pub async fn get(wire: &Wire, path: &str) -> Result<Response<Bytes>, Status> {
     Ok(Response::from_parts(head, body.collect().await?.to_bytes()))
 }
 
-fn broken(error: hyper::Error) -> Status {
+fn connection_error(error: hyper::Error) -> Status {
     Status::unknown(format!("the connection broke: {error}"))
 }

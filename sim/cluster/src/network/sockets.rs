@@ -94,10 +94,11 @@ impl Sockets {
     /// Queues a packet on the link of the current machine. The timer ends when it is sent. `None`
     /// if the rate is not limited.
     fn queue_packet(&mut self, bytes: usize) -> Option<Timer> {
-        let takes = Duration::from_micros(bytes as u64 * 1_000_000 / self.bytes_per_second?);
+        let transmit_time =
+            Duration::from_micros(bytes as u64 * 1_000_000 / self.bytes_per_second?);
         let now = Instant::now();
         let free_at = self.link_free_at.entry(madsim::plugin::node()).or_insert(now);
-        *free_at = now.max(*free_at) + takes;
+        *free_at = now.max(*free_at) + transmit_time;
         Some(timer::sleep(*free_at - now))
     }
 

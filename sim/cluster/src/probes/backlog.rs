@@ -57,7 +57,7 @@ impl Backlog {
     /// overdue then.
     pub(crate) fn check_log(&self, cluster: &Cluster) {
         let view = cluster.event_log().lock().members[self.member].clone();
-        let has_followed = !view.leads && view.role_since < self.at;
+        let has_followed = !view.is_leader && view.role_since < self.at;
         if !has_followed || self.unwritten_bytes <= 2 * self.unwritten_bytes_max {
             return;
         }

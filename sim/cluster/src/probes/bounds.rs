@@ -31,7 +31,7 @@ const DELAYED: Duration = Duration::from_secs(12);
 pub async fn watch(cluster: Cluster) {
     loop {
         // A backlog is sampled before the sleep and checked after it, to see whether the log grew.
-        let members = 0..cluster.members();
+        let members = 0..cluster.slot_count();
         let backlogs: Vec<_> = members.filter_map(|member| Backlog::of(&cluster, member)).collect();
         tokio::time::sleep(POLL_INTERVAL).await;
         for backlog in backlogs {
@@ -39,7 +39,7 @@ pub async fn watch(cluster: Cluster) {
         }
 
         let limits = limits(&cluster);
-        for member in 0..cluster.members() {
+        for member in 0..cluster.slot_count() {
             let Some(sample) = sample(&cluster, member) else { continue };
             record_reached_limits(&cluster, &sample);
             if let Err(violation) = limits.check_busy(&sample) {
@@ -92,7 +92,7 @@ fn record_reached_limits(cluster: &Cluster, Sample { member, load, .. }: &Sample
         ("pending write limit reached", load.pending_requests >= limits.max_pending_requests / 2),
         // 4 is the server's `BACKUPS_MAX`.
         ("backup limit reached", load.backups >= 4),
-        ("queued read limit reached", load.readers >= limits.max_waiting_reads),
+        ("queued read limit reached", load.pending_reads >= limits.max_waiting_reads),
         ("apply lag limit reached", load.apply_lag >= limits.max_apply_lag),
         (
             "watch queue full",
@@ -188,7 +188,7 @@ fn limits(cluster: &Cluster) -> Limits {
         pending_requests: options.pending_max,
         pending_bytes: 16 << 20,
         inbox: requests + 200,
-        readers: requests,
+        pending_reads: requests,
         keep_alives: calls,
         // Each lock call that is canceled while writes are impossible leaves a key to delete.
         abandoned: calls,

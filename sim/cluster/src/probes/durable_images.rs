@@ -4,7 +4,7 @@
 use crate::members::cluster::Cluster;
 use detcd_env::Disk;
 use detcd_storage::checkpoint::{Recovery, recover};
-use detcd_storage::{DataDir, StorageError, WalOptions, replay_rest, verify_file};
+use detcd_storage::{DataDir, StorageError, WalOptions, replay_without_checkpoint, verify_file};
 use futures::executor::block_on;
 use sim_check::invariants::raft::DurableEntry;
 use sim_machine::directories::{DATA_DIR, wal_dir};
@@ -16,7 +16,7 @@ pub fn check(cluster: &Cluster) {
     let event_log = cluster.event_log();
     let index = event_log.lock().raft.highest_committed();
     let images: Vec<DurableEntry> =
-        (0..cluster.members()).map(|member| read(cluster, member, index)).collect();
+        (0..cluster.slot_count()).map(|member| read(cluster, member, index)).collect();
 
     let at = event_log.now();
     let checked = event_log.lock().raft.check_durable(at, &images);
@@ -46,7 +46,7 @@ fn read_log_only(cluster: &Cluster, member: usize, index: u64) -> DurableEntry {
     }
 
     let image = cluster.disk(member).durable_image();
-    let Ok(log) = block_on(replay_rest(&image, &wal_dir(&image))) else {
+    let Ok(log) = block_on(replay_without_checkpoint(&image, &wal_dir(&image))) else {
         return DurableEntry::EndsAt(0);
     };
     match log.entries.iter().rev().find(|entry| entry.index == index) {

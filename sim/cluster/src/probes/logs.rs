@@ -24,7 +24,7 @@ enum LogError {
 
 /// Checks all members at the end of a run.
 pub fn check(cluster: &Cluster) {
-    for member in 0..cluster.members() {
+    for member in 0..cluster.slot_count() {
         if let Err(error) = check_member(cluster, member) {
             let text = format!("m{member}: {error}");
             cluster.event_log().record_violation(Violation::new(Guarantee::Observable, None, text));

@@ -16,7 +16,7 @@ const FAST_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Checks the members until the run is over.
 pub async fn watch(cluster: Cluster) {
-    let mut seen_rewrites = vec![0; cluster.members()];
+    let mut seen_rewrites = vec![0; cluster.slot_count()];
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         for (member, seen) in seen_rewrites.iter_mut().enumerate() {

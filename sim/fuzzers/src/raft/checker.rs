@@ -11,7 +11,7 @@ use crate::raft::violation::Violation;
 
 /// The last observed state of a running member.
 #[derive(Clone, Copy, Default)]
-struct Seen {
+struct ObservedState {
     term: Term,
     vote: NodeId,
     commit: Index,
@@ -46,7 +46,7 @@ pub(crate) struct Checker {
     votes: BTreeMap<(Term, NodeId), Vote>,
     /// The last log term and index of each vote request, keyed by term and candidate.
     campaigns: BTreeMap<(Term, NodeId), (Term, Index)>,
-    seen: BTreeMap<NodeId, Seen>,
+    seen: BTreeMap<NodeId, ObservedState>,
     /// Members that have ever lost their persisted vote.
     lost_votes: BTreeSet<NodeId>,
 }
@@ -72,7 +72,7 @@ impl Checker {
     /// Checks that a starting member still has the state that it was required to persist.
     pub(crate) fn started(&mut self, core: &RaftCore) -> Result<(), Violation> {
         let id = core.id();
-        let hard = core.hard_state();
+        let hard_state = core.hard_state();
         let knows_its_vote = core.loss() != Loss::Unknown;
         if !knows_its_vote {
             self.lost_votes.insert(id);
@@ -80,22 +80,22 @@ impl Checker {
 
         // After a member has recovered from losing its vote, it records the leader as its vote,
         // even if it had voted for another candidate.
-        let may_differ = self.lost_votes.contains(&id) && hard.vote != 0;
-        for ((term, voter), Vote { candidate, .. }) in self.votes.range((hard.term, id)..) {
-            let is_kept = hard.vote == *candidate || may_differ;
-            if *voter == id && knows_its_vote && (*term > hard.term || !is_kept) {
+        let may_differ = self.lost_votes.contains(&id) && hard_state.vote != 0;
+        for ((term, voter), Vote { candidate, .. }) in self.votes.range((hard_state.term, id)..) {
+            let is_kept = hard_state.vote == *candidate || may_differ;
+            if *voter == id && knows_its_vote && (*term > hard_state.term || !is_kept) {
                 return Err(Violation::MonotonicVote(format!(
-                    "{id} voted for {candidate} in {term}, but restarted with {hard:?}"
+                    "{id} voted for {candidate} in {term}, but restarted with {hard_state:?}"
                 )));
             }
         }
 
-        let seen = Seen {
-            term: hard.term,
-            vote: hard.vote,
+        let seen = ObservedState {
+            term: hard_state.term,
+            vote: hard_state.vote,
             commit: core.commit_index(),
             is_recovering: !knows_its_vote,
-            ..Seen::default()
+            ..ObservedState::default()
         };
         self.seen.insert(id, seen);
         Ok(())
@@ -188,30 +188,30 @@ impl Checker {
     /// term.
     fn check_monotonic(&mut self, core: &RaftCore) -> Result<(), Violation> {
         let id = core.id();
-        let hard = core.hard_state();
+        let hard_state = core.hard_state();
         let seen = self.seen.entry(id).or_default();
 
-        if hard.term < seen.term {
+        if hard_state.term < seen.term {
             return Err(Violation::MonotonicTerm(format!(
                 "{id} from {} to {}",
-                seen.term, hard.term
+                seen.term, hard_state.term
             )));
         }
-        if hard.term == seen.term && seen.vote != 0 && hard.vote != seen.vote {
+        if hard_state.term == seen.term && seen.vote != 0 && hard_state.vote != seen.vote {
             return Err(Violation::MonotonicVote(format!(
                 "{id} from {} to {}",
-                seen.vote, hard.vote
+                seen.vote, hard_state.vote
             )));
         }
-        if hard.commit < seen.commit {
+        if hard_state.commit < seen.commit {
             return Err(Violation::MonotonicCommit(format!(
                 "{id} from {} to {}",
-                seen.commit, hard.commit
+                seen.commit, hard_state.commit
             )));
         }
 
-        seen.term = hard.term;
-        seen.vote = hard.vote;
+        seen.term = hard_state.term;
+        seen.vote = hard_state.vote;
         Ok(())
     }
 
@@ -317,10 +317,10 @@ impl Checker {
             let Some(entry) = entries.first() else {
                 return Err(Violation::MissingEntry(format!("no entry {index} at {id}")));
             };
-            if let Some(known) = self.committed_at(index) {
-                if known != entry {
+            if let Some(recorded) = self.committed_at(index) {
+                if recorded != entry {
                     return Err(Violation::StateMachineSafety(format!(
-                        "{id} commits {entry:?}, others {known:?}"
+                        "{id} commits {entry:?}, others {recorded:?}"
                     )));
                 }
                 continue;
@@ -335,7 +335,8 @@ impl Checker {
             self.committed.push((entry.clone(), core.term()));
 
             let voters = &core.conf_state().voters;
-            let held = voters.iter().filter(|voter| image(**voter).has_held(index, entry.term));
+            let held =
+                voters.iter().filter(|voter| image(**voter).was_ever_durable(index, entry.term));
             if core.is_leader() && held.clone().count() * 2 <= voters.len() {
                 return Err(Violation::CommittedIsDurable(format!(
                     "{id} commits {index}, on disk only at {:?} of {voters:?}",
@@ -353,9 +354,9 @@ impl Checker {
             let Some(before) = core.term_at(entry.index - 1) else { continue };
             let key = (entry.index, entry.term);
             match self.entries.get(&key) {
-                Some(known) if *known != (entry.clone(), before) => {
+                Some(recorded) if *recorded != (entry.clone(), before) => {
                     return Err(Violation::LogMatching(format!(
-                        "{} has {entry:?} after term {before}, others {known:?}",
+                        "{} has {entry:?} after term {before}, others {recorded:?}",
                         core.id()
                     )));
                 }
@@ -390,10 +391,10 @@ impl Checker {
             )));
         }
 
-        let known = self.applied.entry(entry.index).or_insert_with(|| entry.clone());
-        if known != entry {
+        let recorded = self.applied.entry(entry.index).or_insert_with(|| entry.clone());
+        if recorded != entry {
             return Err(Violation::StateMachineSafety(format!(
-                "{id} applies {entry:?}, others {known:?}"
+                "{id} applies {entry:?}, others {recorded:?}"
             )));
         }
         Ok(())
@@ -426,10 +427,10 @@ impl Checker {
         };
 
         let vote = Vote { candidate, last_entry: self.campaigns[&(term, candidate)] };
-        let known = self.votes.entry((term, from)).or_insert(vote).candidate;
-        if known != candidate {
+        let recorded = self.votes.entry((term, from)).or_insert(vote).candidate;
+        if recorded != candidate {
             return Err(Violation::MonotonicVote(format!(
-                "{from} votes {known} and {candidate} in {term}"
+                "{from} votes {recorded} and {candidate} in {term}"
             )));
         }
         Ok(())

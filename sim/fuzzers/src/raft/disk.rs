@@ -17,7 +17,7 @@ pub(crate) struct Manifest {
 /// The data that survives a crash. `entries` begin at index `base + 1`, and have no gaps.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Image {
-    pub(crate) hard: HardState,
+    pub(crate) hard_state: HardState,
     pub(crate) base: Index,
     pub(crate) base_term: Term,
     pub(crate) entries: Vec<Entry>,
@@ -59,7 +59,7 @@ impl Image {
 
     /// Whether the entry is durable, or was before the disk lost data. A leader may rightly count
     /// an acknowledgement that was sent before the loss.
-    pub(crate) fn has_held(&self, index: Index, term: Term) -> bool {
+    pub(crate) fn was_ever_durable(&self, index: Index, term: Term) -> bool {
         let holds = self.loss != Loss::Unknown && self.holds(index, term);
         holds || self.lost.contains(&(index, term)) || self.lost.contains(&(index, 0))
     }
@@ -69,11 +69,11 @@ impl Image {
     /// and `RaftCore` decides which entries to keep.
     pub(crate) fn recover(&self) -> Recovered {
         let Manifest { index, term, ref conf } = self.manifest;
-        let agrees = self.base <= index && self.term(index) == Some(term);
+        let is_consistent = self.base <= index && self.term(index) == Some(term);
         let (snapshot_index, snapshot_term) =
-            if agrees { (self.base, self.base_term) } else { (index, term) };
+            if is_consistent { (self.base, self.base_term) } else { (index, term) };
         Recovered {
-            hard_state: self.hard,
+            hard_state: self.hard_state,
             loss: self.loss,
             conf_state: conf.clone(),
             snapshot_index,
@@ -149,7 +149,7 @@ impl Disk {
     /// one part, and so is each entry. `entries_first` stores the entries before the hard state.
     /// The commit index is never stored without the entries that it covers.
     fn store(image: &mut Image, write: Write, mut parts: usize, entries_first: bool) {
-        if let Some((index, term)) = write.restart {
+        if let Some((index, term)) = write.reset_to {
             if parts == 0 {
                 return;
             }
@@ -157,11 +157,11 @@ impl Disk {
         }
 
         // Term and vote may come before the entries.
-        let hard = write.hard_state.unwrap_or(image.hard);
+        let hard_state = write.hard_state.unwrap_or(image.hard_state);
         let hard_first = !entries_first && parts > 0;
         if hard_first {
             parts -= 1;
-            image.hard = HardState { commit: image.hard.commit, ..hard };
+            image.hard_state = HardState { commit: image.hard_state.commit, ..hard_state };
         }
 
         for entry in write.entries {
@@ -174,7 +174,7 @@ impl Disk {
 
         // Only a complete write stores the commit index.
         if hard_first || (entries_first && parts > 0) {
-            image.hard = hard;
+            image.hard_state = hard_state;
             image.loss = write.loss.unwrap_or(image.loss);
         }
     }
@@ -205,7 +205,7 @@ impl Disk {
 
 /// The first log index that a write modifies, if any.
 fn first_index(write: &Write) -> Option<Index> {
-    match write.restart {
+    match write.reset_to {
         Some((base, _)) => Some(base),
         None => write.entries.first().map(|entry| entry.index),
     }

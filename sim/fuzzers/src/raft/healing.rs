@@ -157,7 +157,7 @@ impl Group {
     /// Ticks each of `ids` once, then runs four fault-free processing rounds.
     pub(super) fn tick_without_faults(&mut self, ids: &[NodeId]) -> Result<(), Violation> {
         for id in ids {
-            self.pass_time(*id, 1)?;
+            self.advance_time(*id, 1)?;
         }
 
         for _ in 0..4 {

@@ -38,7 +38,7 @@ impl Group {
 
     /// Notifies a member that its leader is gone, then ticks it until it campaigns.
     fn notice_exit_and_campaign(&mut self, id: NodeId, leader: NodeId) -> Result<(), Violation> {
-        self.running(id).suspect(leader);
+        self.running(id).report_peer_down(leader);
         self.drain(id)?;
         for _ in 0..self.campaign_delay(id, leader) {
             self.member(id).tick();
@@ -79,7 +79,7 @@ impl Group {
         self.settle(survivors)?;
 
         for other in survivors.iter().filter(|id| **id != asker) {
-            self.running(*other).suspect(leader);
+            self.running(*other).report_peer_down(leader);
             self.drain(*other)?;
         }
         self.settle(survivors)?;

@@ -241,7 +241,7 @@ impl Group {
 
         let mut ticks_max = ELECTION_TICKS - 1;
         if self.rng.chance(500) {
-            self.running(leader).suspect(crashed);
+            self.running(leader).report_peer_down(crashed);
             ticks_max = NO_TICKS;
         }
         let successor = self.converge("a transfer to any voter", ticks_max)?;
@@ -310,7 +310,7 @@ impl Group {
         let leader = self.converge(&format!("{change:?}"), ticks_max)?;
 
         // Otherwise the leader would ask the old voters for votes after a restart.
-        let is_durable = self.members[&leader].disk.image.hard.commit >= index;
+        let is_durable = self.members[&leader].disk.image.hard_state.commit >= index;
         self.require(is_durable, "the commit of a membership change was not persisted")?;
 
         let has_changed = self.running(leader).conf_state() == expected;
@@ -394,7 +394,7 @@ impl Group {
     /// Ticks every running member once, and processes all resulting work.
     fn tick_all(&mut self) -> Result<(), Violation> {
         for id in self.running_ids() {
-            self.pass_time(id, 1)?;
+            self.advance_time(id, 1)?;
         }
         self.run_until_quiet()
     }

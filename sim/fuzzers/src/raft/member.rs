@@ -45,7 +45,7 @@ pub(crate) struct Member {
     /// Committed entries waiting to be applied.
     pub(crate) applying: VecDeque<Entry>,
     /// The last index that the core has delivered to the state machine.
-    pub(crate) handed_out: Index,
+    pub(crate) dispatched: Index,
     /// The log's last index at the previous write. A write at or below it truncates the log.
     pub(crate) last_written: Index,
     pub(crate) install: Option<PendingInstall>,
@@ -65,7 +65,7 @@ impl Member {
             disk: Disk::default(),
             machine: Manifest::default(),
             applying: VecDeque::new(),
-            handed_out: 0,
+            dispatched: 0,
             last_written: 0,
             install: None,
             reads: BTreeMap::new(),
@@ -79,8 +79,8 @@ impl Member {
         let image = &mut self.disk.image;
         image.base = manifest.index;
         image.base_term = manifest.term;
-        image.hard.term = manifest.term;
-        image.hard.commit = manifest.index;
+        image.hard_state.term = manifest.term;
+        image.hard_state.commit = manifest.index;
         image.manifest = manifest;
     }
 
@@ -89,7 +89,7 @@ impl Member {
         let config = Config { seed, ..self.config.clone() };
         let core = RaftCore::new(config, self.disk.image.recover());
         self.machine = self.disk.image.manifest.clone();
-        self.handed_out = self.machine.index;
+        self.dispatched = self.machine.index;
         self.last_written = core.last_index();
         self.soft_state = SoftState { term: core.term(), ..SoftState::default() };
         self.core = Some(core);
@@ -190,7 +190,7 @@ impl Member {
         let Manifest { index, term, ref conf } = state;
         self.disk.put_manifest(state.clone());
         core.install_snapshot(index, term, conf.clone());
-        self.handed_out = index;
+        self.dispatched = index;
         self.last_written = core.last_index();
         self.machine = state;
         Ok(Some(FinishedInstall { from, installed: true }))

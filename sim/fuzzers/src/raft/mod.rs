@@ -346,7 +346,7 @@ impl Group {
     }
 
     /// Advances one member by `ticks` ticks without delivering any messages.
-    fn pass_time(&mut self, id: NodeId, ticks: u32) -> Result<(), Violation> {
+    fn advance_time(&mut self, id: NodeId, ticks: u32) -> Result<(), Violation> {
         for _ in 0..ticks {
             self.member(id).tick();
             self.drain(id)?;
@@ -481,9 +481,9 @@ impl Group {
                 "{id} gets {index} during an install"
             )));
         }
-        self.checker.applies(id, member.handed_out, &entry, &member.disk.image)?;
+        self.checker.applies(id, member.dispatched, &entry, &member.disk.image)?;
 
-        member.handed_out = entry.index;
+        member.dispatched = entry.index;
         member.applying.push_back(entry);
         Ok(())
     }

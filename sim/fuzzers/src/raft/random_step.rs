@@ -220,7 +220,7 @@ impl Group {
         if let Some(core) = self.core(id) {
             match kind {
                 0 | 1 => core.campaign(),
-                2 | 3 => core.suspect(peer),
+                2 | 3 => core.report_peer_down(peer),
                 _ => core.report_unreachable(peer),
             }
         }

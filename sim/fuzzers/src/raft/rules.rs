@@ -23,7 +23,7 @@ pub(crate) struct Rules {
     /// The highest acknowledged index received by the leader, keyed by term and follower.
     acknowledged: BTreeMap<(Term, NodeId), Index>,
     /// The last term that each member has led.
-    led: BTreeMap<NodeId, Term>,
+    last_term_as_leader: BTreeMap<NodeId, Term>,
     /// The peers whose votes a candidate has received, keyed by term and candidate.
     votes: BTreeMap<(Term, NodeId), BTreeSet<NodeId>>,
     /// For each member with `Loss::Unknown`, the peers that have responded to its `Recover`.
@@ -130,9 +130,10 @@ impl Rules {
         }
 
         let Some(responders) = self.recovering.remove(&id) else { return Ok(()) };
-        let hard = core.hard_state();
-        if hard.vote == 0 || !responders.is_superset(&core.conf_state().voters) {
-            let text = format!("{id} recovered with {hard:?} and responses from {responders:?}");
+        let hard_state = core.hard_state();
+        if hard_state.vote == 0 || !responders.is_superset(&core.conf_state().voters) {
+            let text =
+                format!("{id} recovered with {hard_state:?} and responses from {responders:?}");
             return Err(Violation::MonotonicVote(text));
         }
         Ok(())
@@ -143,9 +144,9 @@ impl Rules {
     /// while handling a single input.
     pub(crate) fn count_confirmations(&mut self, core: &RaftCore) {
         if core.is_leader() {
-            self.led.insert(core.id(), core.term());
+            self.last_term_as_leader.insert(core.id(), core.term());
         }
-        if self.led.get(&core.id()) != Some(&core.term()) {
+        if self.last_term_as_leader.get(&core.id()) != Some(&core.term()) {
             return;
         }
 

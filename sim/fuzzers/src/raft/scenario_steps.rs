@@ -63,7 +63,7 @@ impl Group {
                 self.repeat_acks(leader)
             }
             (Kind::EarlierTerm, Some(leader)) if self.voter_count(leader) == 5 => {
-                self.spread_earlier_term(leader)
+                self.replicate_earlier_term_entry(leader)
             }
             (Kind::InboundCut, Some(leader)) if self.voter_count(leader) > 1 => {
                 self.cut_inbound(leader)
@@ -186,7 +186,7 @@ impl Group {
     fn elect_among(&mut self, group: &[NodeId], term: Term) -> Result<Option<NodeId>, Violation> {
         for _ in 0..WAIT_TICKS_MAX {
             for id in group {
-                self.pass_time(*id, 1)?;
+                self.advance_time(*id, 1)?;
             }
 
             for _ in 0..4 {
@@ -286,7 +286,7 @@ impl Group {
 
     /// Sets up figure 8 of the Raft paper: an entry of an earlier term reaches a majority, while a
     /// member with a conflicting entry could still be elected.
-    fn spread_earlier_term(&mut self, leader: NodeId) -> Result<(), Violation> {
+    fn replicate_earlier_term_entry(&mut self, leader: NodeId) -> Result<(), Violation> {
         // The first leader replicates an entry to only one follower.
         let term = self.core(leader).map_or(0, |core| core.term());
         let (partner, rest) = self.pick_partner(leader);
@@ -308,7 +308,7 @@ impl Group {
         // committed entry.
         let commit = self.core(third).map_or(0, |core| core.commit_index());
         for _ in 0..WAIT_TICKS_MAX {
-            self.pass_time(third, 1)?;
+            self.advance_time(third, 1)?;
             for message in self.sync_and_take_messages(&others)? {
                 let to = message.to;
                 self.deliver(message)?;
@@ -330,7 +330,7 @@ impl Group {
         if !self.profile.check_quorum {
             return Ok(());
         }
-        self.pass_time(leader, 2 * ELECTION_TICKS + 1)?;
+        self.advance_time(leader, 2 * ELECTION_TICKS + 1)?;
         self.stats.scenarios += 1;
         if self.core(leader).is_some_and(|core| core.is_leader()) {
             return Err(Violation::StableLeadership(format!(
@@ -346,7 +346,7 @@ impl Group {
         let ids: Vec<NodeId> = self.members.keys().copied().collect();
         let id = *self.scenarios.rng.pick(&ids);
         let Some(before) = self.core(id).map(|core| core.term()) else { return Ok(()) };
-        self.pass_time(id, 4 * ELECTION_TICKS)?;
+        self.advance_time(id, 4 * ELECTION_TICKS)?;
         self.stats.scenarios += 1;
 
         // With pre-vote it must keep its term. In any case it must forget its leader.
@@ -392,7 +392,7 @@ impl Group {
             return Ok(());
         }
 
-        self.pass_time(leader, ELECTION_TICKS)?;
+        self.advance_time(leader, ELECTION_TICKS)?;
         self.stats.scenarios += 1;
         if self.core(leader).is_some_and(|core| !core.is_leader() && core.term() == term) {
             return Err(Violation::StableLeadership(format!(
@@ -412,7 +412,7 @@ impl Group {
 
         let id = *self.scenarios.rng.pick(&ids);
         let member = self.members.get_mut(&id).expect("member should exist");
-        let may_begin = member.install.is_none() && member.handed_out <= state.index;
+        let may_begin = member.install.is_none() && member.dispatched <= state.index;
         if may_begin && let Some(core) = &mut member.core {
             core.hold_apply();
             member.install = Some(PendingInstall { from: leader, state, prepared: true });

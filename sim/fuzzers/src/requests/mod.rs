@@ -52,7 +52,7 @@ const NUMBERS: [i64; 8] = [0, -1, 1, 2, i64::MIN, i64::MAX, i32::MAX as i64 + 1,
 const DEPTH_MAX: usize = 12;
 
 /// Known cluster state, used to generate requests that are not rejected outright.
-pub struct Known {
+pub struct KnownState {
     /// The member IDs.
     pub members: Vec<u64>,
     /// The leader's ID.
@@ -113,7 +113,7 @@ impl Fuzzer {
     }
 
     /// Generates request `number`, sanitized so that it does not disrupt other clients.
-    pub fn generate(&self, number: u64, known: &Known) -> FuzzedRequest {
+    pub fn generate(&self, number: u64, known: &KnownState) -> FuzzedRequest {
         let seed = self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ number;
         let mut fields =
             FieldFuzzer { rng: StdRng::seed_from_u64(seed), known, huge_values_left: 1 };
@@ -170,7 +170,7 @@ fn nest(txn: &MessageDescriptor, mut inner: DynamicMessage, depth: usize) -> Dyn
 /// Generates the field values for one request.
 struct FieldFuzzer<'a> {
     rng: StdRng,
-    known: &'a Known,
+    known: &'a KnownState,
     /// How many more very long strings or lists this request may get.
     huge_values_left: u32,
 }

@@ -1,7 +1,7 @@
 //! Rewrites fuzzed requests that are valid but would disrupt the test by deleting other clients'
 //! keys, raising an alarm, removing a member or transferring leadership.
 
-use super::Known;
+use super::KnownState;
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::AlarmType;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -16,7 +16,7 @@ const ORDINARY_END: &[u8] = b"ordinary0";
 const LONG_TTL_SECS: i64 = 1_000_000;
 
 /// Sanitizes a message recursively.
-pub fn sanitize(message: &mut DynamicMessage, known: &Known) {
+pub fn sanitize(message: &mut DynamicMessage, known: &KnownState) {
     match message.descriptor().name() {
         "DeleteRangeRequest" => sanitize_keys(message),
         // Alarms that stop writes may be listed and cleared, but not raised.

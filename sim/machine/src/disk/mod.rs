@@ -48,7 +48,7 @@ struct ArmedCrash {
     /// The number of matching operations that still succeed.
     left: u64,
     /// The operations that count; all if this is `None`.
-    only: Option<OperationFilter>,
+    filter: Option<OperationFilter>,
 }
 
 /// Matches one kind of operation, on paths that contain `path_part`.
@@ -130,7 +130,7 @@ impl DiskState {
         self.counters.operations += 1;
 
         let Some(armed) = &mut self.armed else { return Ok(()) };
-        if let Some(filter) = &armed.only
+        if let Some(filter) = &armed.filter
             && !filter.matches(operation, path)
         {
             return Ok(());
@@ -330,7 +330,7 @@ impl SimDisk {
     /// Schedules a crash after `operations` more modifying operations. All subsequent modifications
     /// fail without effect, until `kill` or `power_cut` is called.
     pub fn arm_crash(&self, operations: u64) {
-        self.state().armed = Some(ArmedCrash { left: operations, only: None });
+        self.state().armed = Some(ArmedCrash { left: operations, filter: None });
     }
 
     /// Cancels a pending armed crash.
@@ -340,8 +340,8 @@ impl SimDisk {
 
     /// Like `arm_crash`, counting only one kind of change, on paths that contain `part`.
     pub fn arm_crash_on(&self, operation: Operation, part: &str, operations: u64) {
-        let only = Some(OperationFilter { operation, path_part: part.to_string() });
-        self.state().armed = Some(ArmedCrash { left: operations, only });
+        let filter = Some(OperationFilter { operation, path_part: part.to_string() });
+        self.state().armed = Some(ArmedCrash { left: operations, filter });
     }
 
     /// Sets the hook that is called when an armed crash happens. It must not use this disk.

@@ -76,7 +76,7 @@ fn ordinary_options(rng: &mut SimRng, generated: &Options) -> Options {
         checkpoint_entries: generated.checkpoint_entries.max(50),
         disks: generated.disks,
         clock_rates: generated.clock_rates.clone(),
-        ..Options::shipped(generated.members)
+        ..Options::production(generated.members)
     }
 }
 

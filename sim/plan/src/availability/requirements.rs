@@ -242,10 +242,10 @@ impl Cluster<'_> {
         (0..1_usize << self.options.members).any(|subset| {
             let mut members = self.running.clone();
             members.retain(|member| subset & (1 << member) != 0 && self.has_working_disk(*member));
-            let all_talk = members
+            let are_all_connected = members
                 .iter()
                 .all(|one| members.iter().all(|other| self.condition.are_connected(*one, *other)));
-            self.is_majority(&members) && all_talk
+            self.is_majority(&members) && are_all_connected
         })
     }
 

@@ -152,7 +152,7 @@ fn fields(config: &ServerConfig) -> BTreeMap<String, String> {
 fn every_field_varies_or_is_listed() {
     let fields_of = |(options, flags): (Options, Flags)| {
         let config = ServerConfig::new(&parse(SettingsSource::Flags, &flags));
-        fields(&fit(&options, options.old_members > 0, config))
+        fields(&adjust_config(&options, options.old_members > 0, config))
     };
     let all: Vec<_> = generated_settings().into_iter().map(fields_of).collect();
     assert!(

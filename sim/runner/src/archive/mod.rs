@@ -38,7 +38,7 @@ const CATCH_UP_MAX: Nanos = 30 * SECOND;
 
 /// An archiver's report that a revision can be restored.
 #[derive(Clone, Copy, Debug)]
-struct Promise {
+struct RestorableRevision {
     /// The archive generation. Other generations may also contain the revision.
     generation: i64,
     revision: i64,
@@ -57,7 +57,7 @@ pub(super) struct Backup {
     cluster: Cluster,
     store: SimStore,
     settings: Settings,
-    promises: Mutex<Vec<Promise>>,
+    restorable_revisions: Mutex<Vec<RestorableRevision>>,
     has_faults: AtomicBool,
 }
 
@@ -66,7 +66,7 @@ impl Backup {
     pub(super) fn start(cluster: &Cluster) -> Option<Arc<Backup>> {
         // A value that is corrupted in a member's memory would be archived as it is.
         let plan = cluster.plan();
-        if !plan.workload.archiver || plan.corrupts() {
+        if !plan.workload.archiver || plan.corrupts_memory() {
             return None;
         }
 
@@ -74,7 +74,7 @@ impl Backup {
             cluster: cluster.clone(),
             store: SimStore::new(plan.seed),
             settings: generate_settings(plan.seed),
-            promises: Mutex::default(),
+            restorable_revisions: Mutex::default(),
             has_faults: AtomicBool::new(true),
         });
         cluster.spawn_client(|caller| backup.clone().supervise(caller.rng));
@@ -151,16 +151,16 @@ impl Backup {
         let generation = status.generation?.number;
         let revision = status.archived_revision;
 
-        // A repeated report is not a new promise: the archiver may not know that it was replaced.
-        let mut promises = self.promises.lock();
-        if promises
+        // A repeated report is not recorded again: the archiver may not know that it was replaced.
+        let mut restorable_revisions = self.restorable_revisions.lock();
+        if restorable_revisions
             .last()
             .is_none_or(|last| last.generation != generation || last.revision != revision)
         {
             // The revision may have been archived up to one step ago.
             let kept = self.settings.retention - STEP;
             let expires_at = self.cluster.event_log().now() + kept.as_nanos() as Nanos;
-            promises.push(Promise { generation, revision, expires_at });
+            restorable_revisions.push(RestorableRevision { generation, revision, expires_at });
         }
         Some(revision)
     }
@@ -169,7 +169,7 @@ impl Backup {
         let event_log = self.cluster.event_log().clone();
         event_log.line(format_args!("archiver starts"));
 
-        let members = 0..self.cluster.members();
+        let members = 0..self.cluster.slot_count();
         let mut endpoints: Vec<_> = members.map(|it| client_address(it).to_string()).collect();
         rng.shuffle(&mut endpoints);
         let config = Config {

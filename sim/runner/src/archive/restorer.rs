@@ -1,7 +1,7 @@
 //! Restores from the archive while it is written, merged and expired. `api/restores.rs` compares
 //! each result with the model.
 
-use super::{Backup, COMMAND_TIMEOUT, Promise};
+use super::{Backup, COMMAND_TIMEOUT, RestorableRevision};
 use detcd_archive::{Error, RecoveryPoint, Scope, Timestamp};
 use sim_check::guarantee::Guarantee::{ArchiveIsComplete, ArchiveIsExact};
 use sim_check::history::{Image, Restore};
@@ -29,21 +29,21 @@ pub(super) async fn run(backup: Arc<Backup>, mut rng: SimRng) {
         };
         let _may_be_outside = restore(&backup, point, None).await;
 
-        // The oldest promise is the most at risk from retention.
-        let valid = valid_promises(&backup);
+        // The oldest revision is the most at risk from retention.
+        let valid = unexpired_revisions(&backup);
         if !valid.is_empty() {
-            let promise = if rng.chance(500) { valid[0] } else { *rng.pick(&valid) };
-            check_promise(&backup, promise).await;
+            let restorable = if rng.chance(500) { valid[0] } else { *rng.pick(&valid) };
+            check_restorable(&backup, restorable).await;
         }
     }
 }
 
 /// Checks the archive after the last archiver has ended.
 pub(super) async fn check_at_rest(backup: &Backup) {
-    let last = backup.promises.lock().last().copied();
+    let last = backup.restorable_revisions.lock().last().copied();
     let last = last.expect("the archiver has caught up");
-    // No archiver is left to expire files, so the last promise must hold indefinitely.
-    check_promise(backup, Promise { expires_at: Nanos::MAX, ..last }).await;
+    // No archiver is left to expire files, so the last revision must stay restorable.
+    check_restorable(backup, RestorableRevision { expires_at: Nanos::MAX, ..last }).await;
 
     let event_log = backup.cluster.event_log();
     let archive = backup.archive(backup.store.reliable());
@@ -59,25 +59,25 @@ pub(super) async fn check_at_rest(backup: &Backup) {
     }
 }
 
-/// The promises that will hold for about as long as a restore takes, the oldest first.
-fn valid_promises(backup: &Backup) -> Vec<Promise> {
+/// The revisions that stay restorable for about as long as a restore takes, the oldest first.
+fn unexpired_revisions(backup: &Backup) -> Vec<RestorableRevision> {
     let soon = backup.cluster.event_log().now() + 100 * MILLISECOND;
-    let promises = backup.promises.lock();
-    promises.iter().filter(|promise| promise.expires_at > soon).copied().collect()
+    let restorable_revisions = backup.restorable_revisions.lock();
+    restorable_revisions.iter().filter(|restorable| restorable.expires_at > soon).copied().collect()
 }
 
 /// Checks that a revision can be restored, unless it expires meanwhile or the store is damaged.
-async fn check_promise(backup: &Backup, promise: Promise) {
+async fn check_restorable(backup: &Backup, restorable: RestorableRevision) {
     let event_log = backup.cluster.event_log();
-    let point = RecoveryPoint::Revision(promise.revision);
-    let Err(error) = restore(backup, point, Some(promise.generation)).await else {
+    let point = RecoveryPoint::Revision(restorable.revision);
+    let Err(error) = restore(backup, point, Some(restorable.generation)).await else {
         return event_log.mark_exercised(ArchiveIsComplete);
     };
 
     if backup.is_damaged() {
         event_log.reach("corrupt archive rejected");
-    } else if event_log.now() < promise.expires_at {
-        event_log.fail(ArchiveIsComplete, format!("{promise:?} is broken: {error}"));
+    } else if event_log.now() < restorable.expires_at {
+        event_log.fail(ArchiveIsComplete, format!("{restorable:?} is broken: {error}"));
     }
 }
 

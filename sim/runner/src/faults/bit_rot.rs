@@ -183,7 +183,7 @@ pub(crate) async fn corrupt_outgoing_snapshot(
         wait_for_transfer(cluster, until).await.ok()?;
 
         let files = durable_data_files(cluster, member);
-        if cluster.event_log().lock().members[member].leads && !files.is_empty() {
+        if cluster.event_log().lock().members[member].is_leader && !files.is_empty() {
             let path = rng.pick(&files).clone();
             let bytes = cluster.disk(member).durable_bytes(&path)?.len() as u64;
             let offset = bytes.checked_sub(1 + rng.below(FOOTER_BYTES))?;

@@ -66,7 +66,7 @@ pub(super) async fn execute(cluster: &Cluster, number: usize, fault: &Fault) {
             let other = cluster.resolve(to);
 
             // Peers that dial `member` reach a different member, as after an IP address is reused.
-            let other = if other == member { (member + 1) % cluster.members() } else { other };
+            let other = if other == member { (member + 1) % cluster.slot_count() } else { other };
             cluster.tolerate(Cause::BrokenConnections, 1 << member | 1 << other, for_ms);
             let _redirect = sockets::redirect(peer_address(member), peer_address(other));
             cluster.reset_connections(member);

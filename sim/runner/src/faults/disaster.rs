@@ -108,7 +108,7 @@ impl Recovery {
         cluster.heal_links(&initial_members(cluster));
         cluster.kill_and_hold(self.survivor, /* power_cut */ true);
         event_log.fact(self.survivor, Fact::Forced { index: applied });
-        cluster.set_forced(self.survivor, true);
+        cluster.set_forces_new_cluster(self.survivor, true);
         cluster.release(self.survivor);
         // `compared` stays true only if no comparison is skipped because of a compaction.
         let mut compared = self.check_serves(&before, "forced into a cluster of its own").await?;
@@ -116,7 +116,7 @@ impl Recovery {
 
         // The new cluster must survive a restart without the flag.
         cluster.kill_and_hold(self.survivor, disaster.power_cut);
-        cluster.set_forced(self.survivor, false);
+        cluster.set_forces_new_cluster(self.survivor, false);
         cluster.release(self.survivor);
         compared &= self.check_serves(&before, "started again").await?;
         event_log.reach("forced into a new cluster");
@@ -310,7 +310,9 @@ impl Recovery {
                     format!("m{member} was permanently excluded, but rejoined as a follower");
                 return Err(self.violation(Guarantee::MembershipSafety, text));
             }
-            if returning.iter().any(|member| views[*member].leads) || !views[self.survivor].leads {
+            if returning.iter().any(|member| views[*member].is_leader)
+                || !views[self.survivor].is_leader
+            {
                 let text = format!("m{returning:?} took leadership from m{}", self.survivor);
                 return Err(self.violation(Guarantee::MembershipSafety, text));
             }

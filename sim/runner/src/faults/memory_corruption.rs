@@ -162,7 +162,7 @@ fn record_intact_members(cluster: &Cluster, members: &[usize]) {
             continue;
         }
 
-        let agrees = cluster.event_log().lock().raft.agrees(*member);
+        let agrees = cluster.event_log().lock().raft.has_agreed_state(*member);
         if agrees && hash_difference(&server) == 0 && !server.state.read().store.is_corrupt() {
             cluster.event_log().fact(*member, Fact::Intact);
         }

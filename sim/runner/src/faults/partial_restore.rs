@@ -218,7 +218,8 @@ impl Host {
         spawn_on(&self.node, move || async move {
             tokio::time::sleep(delay).await;
             let clock = Arc::new(SimClock::new(Duration::from_secs(1_800_000_000)));
-            let options = Options { wal_segment_bytes: 1 << 16, ..Options::shipped(MEMBERS.len()) };
+            let options =
+                Options { wal_segment_bytes: 1 << 16, ..Options::production(MEMBERS.len()) };
             let machine = Machine::new(member, &options, unobserved(clock, disk, seed), event_log);
             machine.run(settings::flags(&options, &config)).await;
             has_exited.store(true, Ordering::Relaxed);

@@ -165,7 +165,7 @@ impl Faults {
 
         // Some timed faults are only queued for a future event, which may not have occurred.
         self.cluster.traffic_faults().clear();
-        for member in 0..self.cluster.members() {
+        for member in 0..self.cluster.slot_count() {
             self.cluster.disk(member).disarm_crash();
         }
     }

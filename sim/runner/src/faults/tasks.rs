@@ -356,7 +356,7 @@ async fn lag(cluster: &Cluster, from: usize, to: usize, for_ms: u64) {
         return;
     }
 
-    let follower = if cluster.event_log().lock().members[from].leads { to } else { from };
+    let follower = if cluster.event_log().lock().members[from].is_leader { to } else { from };
     stale_read_probe::send(cluster, follower, for_ms);
     cut_for(cluster, &cluster.member_links(&[(from, to)]), for_ms).await;
 }
@@ -365,7 +365,7 @@ async fn lag(cluster: &Cluster, from: usize, to: usize, for_ms: u64) {
 /// that it leads after it was replaced. Meanwhile clients read from it and renew a lease there.
 async fn stale_leader(cluster: &Cluster, member: usize, per_mille: u64, for_ms: u64) {
     let event_log = cluster.event_log();
-    let was_leader = event_log.lock().members[member].leads;
+    let was_leader = event_log.lock().members[member].is_leader;
 
     set_clock_rate(cluster, member, per_mille);
     stale_read_probe::send(cluster, member, for_ms);
@@ -432,7 +432,7 @@ async fn isolate_after_transfer(cluster: &Cluster, member: usize, inbound_cut_ms
 
     // The member may have crashed or lost leadership, for example during the sleep above.
     let Some(server) = cluster.server(member) else { return };
-    if !event_log.lock().members[member].leads {
+    if !event_log.lock().members[member].is_leader {
         return;
     }
 
@@ -647,7 +647,7 @@ fn end_disk_errors(cluster: &Cluster, member: usize) {
 /// Stalls the syncs of `member`. If the plan has leases, a client probes them meanwhile.
 async fn stall_syncs(cluster: &Cluster, member: usize, for_ms: u64) {
     let event_log = cluster.event_log();
-    let was_leader = event_log.lock().members[member].leads;
+    let was_leader = event_log.lock().members[member].is_leader;
     cluster.stall_syncs(member, cluster.within_phase(for_ms));
 
     if cluster.plan().workload.lease_clients > 0 {

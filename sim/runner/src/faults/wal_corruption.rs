@@ -154,7 +154,7 @@ pub(crate) fn damage_log(
     let Place { path, offset } = pick_place_in_log(cluster, member, rng)?;
 
     // Only the first two kinds of damage are used on a running member.
-    let (is_done, how) = match rng.below(if is_down { 6 } else { 2 }) {
+    let (is_done, description) = match rng.below(if is_down { 6 } else { 2 }) {
         0 => (disk.flip_bit(&path, offset, rng.below(8) as u8), "a flipped bit"),
         1 => (disk.make_unreadable(&path, offset), "a bad sector"),
         2 => (disk.zero(&path, offset / BLOCK_BYTES * BLOCK_BYTES, BLOCK_BYTES), "zeros"),
@@ -162,7 +162,7 @@ pub(crate) fn damage_log(
         4 => (disk.unlink(&path), "lost the file"),
         _ => (segments(disk).iter().all(|file| disk.unlink(&file.path)), "lost all segments"),
     };
-    if is_done { Some(format!("{how} at {offset} of {}", path.display())) } else { None }
+    if is_done { Some(format!("{description} at {offset} of {}", path.display())) } else { None }
 }
 
 /// Picks a place in the log or a vote file, with a bias towards the end of the log. Marks the

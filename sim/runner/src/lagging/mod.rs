@@ -42,7 +42,7 @@ pub(crate) async fn run(cluster: &Cluster) {
 async fn run_round(cluster: &Cluster, faults: &Faults, rng: &mut SimRng) {
     let round = cluster.run_client(Round::prepare).await;
 
-    let member = cluster.resolve(Target::Any(rng.index(cluster.members())));
+    let member = cluster.resolve(Target::Any(rng.index(cluster.slot_count())));
     let target = Target::Member(member);
     let lag = faults.begin(pick_lag(rng, target));
     // With a slow clock, the member still trusts its old leader or role when the queries arrive.

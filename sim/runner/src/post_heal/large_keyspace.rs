@@ -37,8 +37,8 @@ pub(crate) async fn run(cluster: &Cluster) {
     }
     let leader = {
         let event_log = cluster.event_log().lock();
-        (0..cluster.members())
-            .find(|member| event_log.members[*member].up && event_log.members[*member].leads)
+        (0..cluster.slot_count())
+            .find(|member| event_log.members[*member].up && event_log.members[*member].is_leader)
     };
 
     let Some(leader) = leader else { return };

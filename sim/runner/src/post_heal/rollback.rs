@@ -69,7 +69,7 @@ fn can_run(cluster: &Cluster, all: &[usize]) -> bool {
         && all.len() > 2
         && plan.options.quotas.is_empty()
         && !plan.changes_members()
-        && !plan.corrupts()
+        && !plan.corrupts_memory()
         && !cluster.event_log().has_violation()
         && all.iter().any(|member| has_copy(cluster, *member))
         && !all.iter().any(|member| cluster.is_corrupt(*member))

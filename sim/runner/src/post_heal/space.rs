@@ -51,7 +51,7 @@ pub(crate) async fn check(cluster: &Cluster) {
     let event_log = cluster.event_log();
     let all = event_log.lock().voters();
     let can_run = plan.options.quotas.is_empty()
-        && !plan.corrupts()
+        && !plan.corrupts_memory()
         && matches!(plan.mode, Mode::Safety | Mode::CrashAndCorrupt)
         && !plan.changes_members()
         && !all.iter().any(|member| cluster.is_log_corrupt(*member));
@@ -206,8 +206,10 @@ fn trace_files(cluster: &Cluster, member: usize) {
 
 /// The leader, and the other members in a random order; `None` unless exactly one member leads.
 fn roles(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Option<(usize, Vec<usize>)> {
-    let (leaders, mut followers): (Vec<usize>, Vec<usize>) =
-        all.iter().copied().partition(|member| cluster.event_log().lock().members[*member].leads);
+    let (leaders, mut followers): (Vec<usize>, Vec<usize>) = all
+        .iter()
+        .copied()
+        .partition(|member| cluster.event_log().lock().members[*member].is_leader);
     let [leader] = leaders[..] else { return None };
     rng.shuffle(&mut followers);
     Some((leader, followers))

@@ -37,7 +37,7 @@ pub fn run<'a>(
 
     // Keep the event log outside of the runtime, so that its trace survives a panic.
     let event_log = OnceCell::new();
-    let play = async |cluster: &Cluster| {
+    let run_script = async |cluster: &Cluster| {
         event_log.get_or_init(|| cluster.event_log().clone());
         cluster.event_log().lock().is_scripted = true;
         script(cluster.clone()).await;
@@ -45,7 +45,7 @@ pub fn run<'a>(
 
     let result = catch_unwind(AssertUnwindSafe(|| {
         let runtime = runtime::runtime(plan, DURATION_MAX + phases::SIMULATED_MAX);
-        runtime.block_on(phases::simulate(plan.clone(), keep_trace, play))
+        runtime.block_on(phases::simulate(plan.clone(), keep_trace, run_script))
     }));
     result.unwrap_or_else(|_| match event_log.get() {
         Some(event_log) => salvage(plan, event_log, take_panic),

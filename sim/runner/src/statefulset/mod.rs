@@ -87,19 +87,19 @@ impl Operator {
         let end = plan.duration_ms * MILLISECOND;
         while self.event_log.now() < end && !self.event_log.has_violation() {
             let pause = self.pick_duration();
-            self.pass_time(pause).await;
+            self.advance_time(pause).await;
             self.inject();
         }
 
         self.settle().await;
         drop(writing);
 
-        // `pass_time` keeps reconciling the pods while each one is checked.
+        // `advance_time` keeps reconciling the pods while each one is checked.
         for pod in 0..self.set.replicas() {
             tokio::select! {
                 biased;
                 () = writers.check_all(pod) => {}
-                () = self.pass_time(SETTLING_MAX) => {}
+                () = self.advance_time(SETTLING_MAX) => {}
             }
         }
 
@@ -116,7 +116,7 @@ impl Operator {
     }
 
     /// Reconciles for `time`, or until a guarantee is violated.
-    async fn pass_time(&mut self, time: Nanos) {
+    async fn advance_time(&mut self, time: Nanos) {
         let until = self.event_log.now() + time;
         while self.event_log.now() < until && !self.event_log.has_violation() {
             self.set.reconcile();
@@ -195,7 +195,7 @@ impl Operator {
 
     /// Waits until the faults have ended by themselves, and the cluster is complete.
     async fn settle(&mut self) {
-        self.pass_time(self.set.faults_end().saturating_sub(self.event_log.now())).await;
+        self.advance_time(self.set.faults_end().saturating_sub(self.event_log.now())).await;
         self.event_log.line(format_args!("all faults healed"));
 
         let until = self.event_log.now() + SETTLING_MAX;
@@ -204,7 +204,7 @@ impl Operator {
                 let text = format!("the voters do not match the {} pods", self.set.replicas());
                 return self.event_log.fail(Guarantee::Liveness, text);
             }
-            self.pass_time(100 * MILLISECOND).await;
+            self.advance_time(100 * MILLISECOND).await;
         }
     }
 
@@ -216,6 +216,6 @@ impl Operator {
         for pod in (0..PODS_MAX).filter(|pod| *pod != survivor) {
             self.set.replace_volume(pod, 0);
         }
-        self.pass_time(BOOTSTRAP_WINDOW).await;
+        self.advance_time(BOOTSTRAP_WINDOW).await;
     }
 }

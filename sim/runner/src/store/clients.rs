@@ -1,6 +1,6 @@
 //! Store fuzzer clients, which call the member's services directly and crash with it.
 
-use super::copies::{Original, download, read_all};
+use super::copies::{FinalContents, download, read_all};
 use super::member::HistoryRecorder;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_proto::etcdserverpb::{
@@ -73,10 +73,10 @@ pub(super) async fn spawn(server: Handle, plan: Arc<Plan>, recorder: Arc<History
 pub(super) async fn read_everything(
     server: Handle,
     recorder: Arc<HistoryRecorder>,
-) -> Result<Original, Finding> {
+) -> Result<FinalContents, Finding> {
     let keys = record(&server, &recorder, Request::Range(read_all(0))).await;
     match (keys, download(&server, Duration::ZERO).await) {
-        (Some(Response::Range(keys)), Ok(backup)) => Ok(Original::new(keys, backup)),
+        (Some(Response::Range(keys)), Ok(backup)) => Ok(FinalContents::new(keys, backup)),
         (_, backup) => {
             let reason = format!("the keys can't be read, or the backup fails: {:?}", backup.err());
             Err(Finding { guarantee: Guarantee::Liveness, reason })
@@ -165,13 +165,13 @@ impl Client {
 
             // Reserve ever smaller amounts until the budget is full. The permits are held during
             // the pause below.
-            let mut hoard = Vec::new();
+            let mut reservations = Vec::new();
             let mut bytes = self.server.admission.budget_bytes();
             while bytes > FREE_BYTES.get()
                 && let Some(permit) = admit(&self.server)
             {
                 if permit.try_reserve(bytes) {
-                    hoard.push(permit);
+                    reservations.push(permit);
                 } else {
                     bytes /= 2;
                 }
@@ -184,10 +184,15 @@ impl Client {
     async fn take_backups(mut self) {
         loop {
             self.pause(2_000).await;
-            let begun = self.recorder.event_log.now();
+            let started_at = self.recorder.event_log.now();
             let pause = Duration::from_millis(self.rng.below(5));
             if let Ok(file) = download(&self.server, pause).await {
-                images::record(&self.recorder.event_log, 0, begun, images::of_backup(file).await);
+                images::record(
+                    &self.recorder.event_log,
+                    0,
+                    started_at,
+                    images::of_backup(file).await,
+                );
             }
         }
     }

@@ -34,16 +34,16 @@ use std::time::Duration;
 const READ_MAX: Duration = Duration::from_millis(500);
 
 /// The store's contents at the end of the member's last incarnation.
-pub(super) struct Original {
+pub(super) struct FinalContents {
     revision: i64,
     keys: Vec<KeyValue>,
     /// A backup of the store. It may include later revisions created by lease expiry.
     backup: Vec<u8>,
 }
 
-impl Original {
-    pub(super) fn new(all: RangeResponse, backup: Vec<u8>) -> Original {
-        Original { revision: all.header.unwrap_or_default().revision, keys: all.kvs, backup }
+impl FinalContents {
+    pub(super) fn new(all: RangeResponse, backup: Vec<u8>) -> FinalContents {
+        FinalContents { revision: all.header.unwrap_or_default().revision, keys: all.kvs, backup }
     }
 }
 
@@ -68,7 +68,7 @@ pub(super) async fn check(
     plan: &Plan,
     event_log: &SharedEventLog,
     disk: &SimDisk,
-    original: &Original,
+    original: &FinalContents,
 ) -> Verdict {
     let restored = check_restore(plan, original).await;
     restored.map_err(|error| finding(Guarantee::BackupIsExact, &error))?;
@@ -98,7 +98,7 @@ fn finding(guarantee: Guarantee, error: &AnyError) -> Finding {
 }
 
 /// Whether `detcdutl verify` and `detcdutl wal dump` would find the disk intact.
-pub(super) async fn verifies(disk: &SimDisk) -> bool {
+pub(super) async fn passes_verification(disk: &SimDisk) -> bool {
     let reports = detcd_storage::verify(Arc::new(disk.clone()), Path::new(DATA_DIR)).await;
     let walked = detcd_storage::walk(disk, &wal_dir(disk), |_| ControlFlow::Continue(())).await;
     walked.is_ok() && reports.is_ok_and(|all| all.iter().all(|it| it.corruption.is_none()))
@@ -112,7 +112,7 @@ async fn keys_at(server: Handle, revision: i64) -> Result<Vec<KeyValue>, Error> 
 }
 
 /// Checks that a member restored from the backup has the original keys and hash.
-async fn check_restore(plan: &Plan, original: &Original) -> Result<(), AnyError> {
+async fn check_restore(plan: &Plan, original: &FinalContents) -> Result<(), AnyError> {
     let disk = SimDisk::new(plan.seed, "restored", DiskFaults::none());
     let file = images::restore_backup(original.backup.clone(), Arc::new(disk.clone())).await?;
     // The restore must have made everything durable.
@@ -155,8 +155,8 @@ fn damage(event_log: &SharedEventLog, disk: &SimDisk, rng: &mut SimRng) {
 
 /// Checks that a member on a damaged disk serves the right keys or none. In the second case,
 /// `verify` must have seen the damage too.
-async fn check_damaged_start(plan: &Plan, disk: &SimDisk, original: &Original) -> Verdict {
-    let looks_intact = verifies(disk).await;
+async fn check_damaged_start(plan: &Plan, disk: &SimDisk, original: &FinalContents) -> Verdict {
+    let looks_intact = passes_verification(disk).await;
     disk.kill();
 
     let start_error = match Process::start(plan, disk, Arc::new(NoRecorder)).await {
@@ -181,7 +181,7 @@ async fn check_damaged_start(plan: &Plan, disk: &SimDisk, original: &Original) -
 
 /// Runs the equivalent of `detcdutl salvage --backup`. Unless it reports lost entries or revisions,
 /// it must recover every key not listed as lost or doubtful.
-async fn check_salvage(disk: &SimDisk, original: &Original) -> Result<(), AnyError> {
+async fn check_salvage(disk: &SimDisk, original: &FinalContents) -> Result<(), AnyError> {
     let dir = DataDir::open_to_read(Arc::new(disk.clone()), Path::new(DATA_DIR)).await?;
     let votes = VoteFiles::open(dir.disk().clone(), &dir.vote_dir()).await?;
     let found = Salvage::read(&dir, &votes).await?.ok_or("the vote files name the member")?;

@@ -58,8 +58,11 @@ impl Process {
         disk: &SimDisk,
         recorder: Arc<dyn Recorder>,
     ) -> Result<Process, NotServing> {
-        let mut config =
-            settings::fit(&plan.options, /* is_old */ false, ServerConfig::default());
+        let mut config = settings::adjust_config(
+            &plan.options,
+            /* is_old */ false,
+            ServerConfig::default(),
+        );
         config.election_ms = plan.options.election_ms;
         config.watch_progress_notify_interval = Duration::from_millis(100);
         config.first_segment_bytes = config.segment_bytes;
@@ -147,13 +150,13 @@ impl HistoryRecorder {
         let committed = self.committed();
         let local = self.event_log.lock().members[0].applied;
         let window = Window { local, first: committed, last: committed };
-        Context { called: now, clocks: vec![now], window, ..Context::default() }
+        Context { called_at: now, clocks: vec![now], window, ..Context::default() }
     }
 
     /// The context of a call that returns now.
     pub(super) fn end(&self, begun: &Context) -> Context {
         let window = Window { last: self.committed(), ..begun.window };
-        Context { returned: Some(self.event_log.now()), window, ..begun.clone() }
+        Context { returned_at: Some(self.event_log.now()), window, ..begun.clone() }
     }
 
     /// Checks that a loaded or replayed state matches the state before the restart.

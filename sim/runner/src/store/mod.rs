@@ -86,7 +86,7 @@ async fn run_incarnations(plan: &Arc<Plan>, event_log: &SharedEventLog) -> Verdi
     drop(process);
     disk.power_cut();
 
-    if !copies::verifies(&disk.durable_image()).await {
+    if !copies::passes_verification(&disk.durable_image()).await {
         return fail(Guarantee::NoSpuriousRepair, "`verify` finds damage on an intact disk");
     }
     copies::check(plan, event_log, &disk, &original).await

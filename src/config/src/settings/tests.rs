@@ -254,7 +254,7 @@ proptest! {
         value in prop_oneof![".{0,12}", "[0-9]{1,25}", "[a-z]{0,3}=?https?://[a-z0-9:./]{0,9}"],
     ) {
         let flag = flags::FLAGS[at];
-        let mut given = Given::default();
+        let mut given = ExplicitFlags::default();
         prop_assert!(given.set(flag.name, &value));
         // This only checks that there is no panic.
         let read = Config::new(given);

@@ -54,10 +54,10 @@ pub(crate) async fn move_aside(args: &MoveAside) -> Result<(), StorageError> {
         println!("The WAL is now in {}.", dir.display());
     }
 
-    let mut owned = keep_owner(root, &moved.data_dir);
+    let mut owned = restore_owner(root, &moved.data_dir);
     if let Some(dir) = &moved.wal_dir {
         let location = moved.data_dir.join("member/wal.location");
-        owned = owned.and(keep_owner(&wal_dir, dir)).and(keep_owner(root, &location));
+        owned = owned.and(restore_owner(&wal_dir, dir)).and(restore_owner(root, &location));
     }
     if let Err(error) = owned {
         eprintln!("Warning: the new directories are not owned by the member's user: {error}");
@@ -77,7 +77,7 @@ async fn lock(dir: &Path) -> Result<Box<dyn Send + Sync>, StorageError> {
 
 /// Changes the owner of `path` and its parents below `top` to match `top`, because this may run as
 /// root.
-fn keep_owner(top: &Path, path: &Path) -> io::Result<()> {
+fn restore_owner(top: &Path, path: &Path) -> io::Result<()> {
     let owner = top.metadata()?;
     for path in path.ancestors().take_while(|path| *path != top) {
         if owner.uid() != 0 && path.symlink_metadata()?.uid() == 0 {

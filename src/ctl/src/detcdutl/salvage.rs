@@ -53,7 +53,7 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<()> {
     }
 
     report(&found, loss);
-    let (_, kept_index) = found.kept();
+    let (_, kept_index) = found.last_kept_entry();
     let readable_after_damage = log.entry_count().saturating_sub(kept_index);
     if readable_after_damage > 0 {
         println!("readable {readable_after_damage} of the lost entries, after the corruption");
@@ -96,7 +96,7 @@ async fn rewrite_log(member: StoppedMember, loss: Loss) -> Result<()> {
 
     let options = WalOptions { first_segment_bytes: FIRST_SEGMENT_BYTES, ..WalOptions::default() };
     let copy = found.write(&dir, &mut votes, recorded, options).await?;
-    if let Err(error) = keep_owner(&dir, &copy) {
+    if let Err(error) = restore_owner(&dir, &copy) {
         eprintln!("Warning: some files are owned by root instead of the member's user: {error}");
     }
 
@@ -113,7 +113,7 @@ async fn rewrite_log(member: StoppedMember, loss: Loss) -> Result<()> {
 
 /// Changes the owner of the new files and the set-aside `copy` to match the data directory, because
 /// this may run as root. The member's next repair must be able to create its own copy alongside.
-fn keep_owner(dir: &DataDir, copy: &Path) -> std::io::Result<()> {
+fn restore_owner(dir: &DataDir, copy: &Path) -> std::io::Result<()> {
     let owner = dir.checkpoint_dir().metadata()?;
     if owner.uid() == 0 {
         return Ok(());
@@ -150,7 +150,7 @@ fn report(found: &detcd_storage::Salvage, loss: Loss) {
         println!("kept     entries {} to {} of the log", first.index, last.index);
     }
 
-    let (term, index) = found.kept();
+    let (term, index) = found.last_kept_entry();
     let next = index + 1;
     let last = found.last_index;
     println!("last     entry {index} of term {term}");

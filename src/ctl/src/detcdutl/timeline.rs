@@ -41,9 +41,9 @@ pub(crate) async fn run(args: &Timeline) -> Result<()> {
 
     let mut text = render_text(&timeline);
     if let Some(path) = &args.page {
-        let shown = path.display();
-        std::fs::write(path, page(&timeline)).map_err(|error| prefixed(&shown, error))?;
-        text.push_str(&format!("page: {shown}\n"));
+        let display_path = path.display();
+        std::fs::write(path, page(&timeline)).map_err(|error| prefixed(&display_path, error))?;
+        text.push_str(&format!("page: {display_path}\n"));
     }
 
     match io::stdout().lock().write_all(text.as_bytes()) {

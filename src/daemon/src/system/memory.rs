@@ -22,11 +22,11 @@ const SMALL_LIMIT_BYTES: usize = 256 << 20;
 pub struct Allocator;
 
 /// The alignment that mimalloc gives to every block of at least this many bytes.
-const NATURAL: usize = 16;
+const NATURAL_ALIGNMENT: usize = 16;
 
 /// Whether mimalloc's default alignment for `size` bytes satisfies `layout`.
 fn is_natural(layout: Layout, size: usize) -> bool {
-    layout.align() <= 8 || (layout.align() <= NATURAL && size >= NATURAL)
+    layout.align() <= 8 || (layout.align() <= NATURAL_ALIGNMENT && size >= NATURAL_ALIGNMENT)
 }
 
 // SAFETY: mimalloc upholds the allocator contract. Blocks of up to 8 bytes are 8-byte aligned and

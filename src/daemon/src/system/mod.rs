@@ -194,7 +194,7 @@ impl Host for System {
 
     /// Adds the JWT signer, the StatefulSet, the core count and the limits for a small volume to
     /// `server`. Also starts the task that returns freed memory to the system.
-    fn fit(&self, server: ServerConfig) -> Result<ServerConfig, HostError> {
+    fn adjust_config(&self, server: ServerConfig) -> Result<ServerConfig, HostError> {
         tokio::spawn(memory::release_freed_memory(self.clock.clone()));
 
         let signer = signer(&server)?;

@@ -322,9 +322,9 @@ impl FlightRecorder {
             self.queue(&mut state, LineKind::ClockJump { by_us: jump_us });
         }
 
-        let late = now - due;
-        if late >= LATE_MIN {
-            self.queue(&mut state, LineKind::NotRunning { for_us: micros(late) });
+        let delay = now - due;
+        if delay >= LATE_MIN {
+            self.queue(&mut state, LineKind::NotRunning { for_us: micros(delay) });
         }
     }
 

@@ -55,7 +55,7 @@ impl FlightReader {
     pub async fn files(&self) -> io::Result<Bytes> {
         let disk = self.disk.clone();
         let dir = self.dir.clone();
-        self.exclusively(Box::pin(async move {
+        self.run_exclusive(Box::pin(async move {
             let numbers = segment_numbers(&*disk, &dir).await?;
             Ok(numbers.iter().map(|number| number.to_string() + "\n").collect())
         }))
@@ -70,7 +70,7 @@ impl FlightReader {
     pub async fn piece(&self, number: u64, piece: u32) -> io::Result<Bytes> {
         let disk = self.disk.clone();
         let path = segment_path(&self.dir, number);
-        self.exclusively(Box::pin(async move {
+        self.run_exclusive(Box::pin(async move {
             let file = disk.open_to_read(&path).await?;
             let start = u64::from(piece) * PIECE_BYTES;
             let end = start + PIECE_BYTES;
@@ -99,12 +99,15 @@ impl FlightReader {
 
     /// Serializes disk accesses. Each runs in its own task, which holds the lock even if the client
     /// disconnects, so clients cannot pile up calls on a hung disk.
-    async fn exclusively(&self, work: BoxFuture<'static, io::Result<String>>) -> io::Result<Bytes> {
+    async fn run_exclusive(
+        &self,
+        work: BoxFuture<'static, io::Result<String>>,
+    ) -> io::Result<Bytes> {
         let clock = &self.recorder.clock;
         let result = clock.within(TIMEOUT, async {
             let mut served = self.served.clone().lock_owned().await;
             clock.sleep(PAUSE).await;
-            let task = tokio::spawn(async move { Ok(share(&mut served, work.await?)) });
+            let task = tokio::spawn(async move { Ok(deduplicate(&mut served, work.await?)) });
             task.await.map_err(|_| io::ErrorKind::Interrupted)?
         });
         result.await.ok_or(io::ErrorKind::TimedOut)?
@@ -113,7 +116,7 @@ impl FlightReader {
 
 /// Deduplicates `text` against the buffers held by other responses. This bounds the total memory of
 /// unread responses to roughly the recording's size on disk.
-fn share(served: &mut Vec<Bytes>, text: String) -> Bytes {
+fn deduplicate(served: &mut Vec<Bytes>, text: String) -> Bytes {
     served.retain(|held| !held.is_unique());
     if let Some(equal) = served.iter().find(|held| **held == text) {
         return equal.clone();

@@ -139,7 +139,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
     /// Reads up to `limit` bytes, at most the production value of `TURN_BYTES`, and processes the
     /// complete frames. Completes when the client has closed the connection.
     fn poll_read(&mut self, limit: usize, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut memory = [MaybeUninit::uninit(); TURN_BYTES.shipped];
+        let mut memory = [MaybeUninit::uninit(); TURN_BYTES.production];
         let mut buffer = ReadBuf::uninit(&mut memory[..limit]);
         let ended = loop {
             let space = buffer.remaining();

@@ -3,7 +3,7 @@
 use super::frame::{self, Code, Frame, NUMBER_MAX, PAYLOAD_BYTES_MAX, Violation};
 use super::head::Head;
 use super::hpack::{self, Decoder};
-use super::session::{Session, TOO_WIDE};
+use super::session::{Session, WINDOW_OVERFLOW};
 
 /// The maximum number of CONTINUATION frames per header block.
 const CONTINUATIONS_MAX: usize = 5;
@@ -52,7 +52,7 @@ impl Reader {
             }
         }
         if std::mem::take(&mut self.has_new_window) {
-            session.review_windows()?;
+            session.check_stream_windows()?;
         }
         Ok(None)
     }
@@ -133,7 +133,9 @@ impl Reader {
         let invalid = Violation(Code::Protocol, "a setting has an invalid value");
         for &[high, low, value @ ..] in settings {
             match (u16::from_be_bytes([high, low]), u32::from_be_bytes(value)) {
-                (frame::INITIAL_WINDOW_SIZE, bytes) if bytes > NUMBER_MAX => return Err(TOO_WIDE),
+                (frame::INITIAL_WINDOW_SIZE, bytes) if bytes > NUMBER_MAX => {
+                    return Err(WINDOW_OVERFLOW);
+                }
                 (frame::INITIAL_WINDOW_SIZE, bytes) => {
                     session.set_stream_window(bytes);
                     self.has_new_window = true;

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Poll, Waker};
 
 /// The default window size, before any SETTINGS or WINDOW_UPDATE frame.
-const FIRST_WINDOW: u32 = 65_535;
+const DEFAULT_WINDOW: u32 = 65_535;
 /// Response data stays queued in its stream while the output buffer exceeds this size, which
 /// therefore also roughly limits each socket write. 128 KiB proved too small for a thousand
 /// watchers on one connection.
@@ -98,7 +98,7 @@ struct Stream {
     /// The number of body bytes that the handler has read.
     read_bytes: usize,
     /// Whether this stream's full receive window has been restored on a throttled connection.
-    is_widened: bool,
+    has_full_window: bool,
     /// The sum of the client's window updates, minus the bytes sent. The stream's send window is
     /// this plus `Session::stream_send_window`.
     send_credit: i64,
@@ -138,8 +138,8 @@ impl Session {
     /// Creates a session, with the server's SETTINGS frame queued as its first output.
     pub fn new(settings: Settings) -> Session {
         // A client uses the default windows until it has read the settings.
-        assert!(settings.stream_window >= FIRST_WINDOW, "{settings:?}");
-        assert!(settings.connection_window > FIRST_WINDOW, "{settings:?}");
+        assert!(settings.stream_window >= DEFAULT_WINDOW, "{settings:?}");
+        assert!(settings.connection_window > DEFAULT_WINDOW, "{settings:?}");
 
         let mut session = Session {
             settings,
@@ -154,8 +154,8 @@ impl Session {
             unread: 0,
             window: Window::new(settings.connection_window),
             estimator: Estimator::default(),
-            send_window: FIRST_WINDOW.into(),
-            stream_send_window: FIRST_WINDOW.into(),
+            send_window: DEFAULT_WINDOW.into(),
+            stream_send_window: DEFAULT_WINDOW.into(),
             queue: VecDeque::new(),
             output: BytesMut::new(),
             last_output_bytes: 0,
@@ -170,9 +170,9 @@ impl Session {
         ];
         // Omit limits of 2^31 or more, which OkHttp reads as negative, causing it to hang.
         let has_limit = settings.streams_max <= NUMBER_MAX;
-        session.announce(if has_limit { &announced } else { &announced[..2] });
+        session.queue_settings(if has_limit { &announced } else { &announced[..2] });
 
-        let more = settings.connection_window - FIRST_WINDOW;
+        let more = settings.connection_window - DEFAULT_WINDOW;
         session.write(frame::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
         session
     }
@@ -180,13 +180,13 @@ impl Session {
     /// Like `new`, but starts with HTTP/2's default windows, which grow on demand. This keeps the
     /// client from sending much before the server has had a chance to `throttle` them.
     pub fn with_small_windows(settings: Settings) -> Session {
-        let stream_window = FIRST_WINDOW + 1;
+        let stream_window = DEFAULT_WINDOW + 1;
         let small = Settings { stream_window, connection_window: 2 * stream_window, ..settings };
         Session { full_stream_window: settings.stream_window, ..Session::new(small) }
     }
 
     /// Queues a SETTINGS frame with these identifiers and values.
-    fn announce(&mut self, settings: &[(u16, u32)]) {
+    fn queue_settings(&mut self, settings: &[(u16, u32)]) {
         let mut payload = Vec::new();
         for (id, value) in settings {
             payload.extend(id.to_be_bytes());
@@ -202,7 +202,7 @@ impl Session {
         let round_trip_bytes = std::mem::take(&mut self.estimator.sample);
         let is_limiting = round_trip_bytes >= stream_window / 2;
         if is_limiting && !self.is_throttled && self.can_double_windows() {
-            self.announce(&[(frame::INITIAL_WINDOW_SIZE, 2 * stream_window)]);
+            self.queue_settings(&[(frame::INITIAL_WINDOW_SIZE, 2 * stream_window)]);
             self.double_windows();
         }
     }
@@ -241,7 +241,7 @@ impl Session {
             return;
         }
         self.is_throttled = true;
-        self.announce(&[(frame::INITIAL_WINDOW_SIZE, NARROW_WINDOW)]);
+        self.queue_settings(&[(frame::INITIAL_WINDOW_SIZE, NARROW_WINDOW)]);
 
         // Grow the stream window to its full size now, because windows no longer grow once the
         // connection is throttled. A handler that asks for more data must still get a full window.
@@ -258,7 +258,7 @@ impl Session {
     /// Whether there are open streams, all of which have unread data and no response yet. In that
     /// case no handler is waiting for the client, so the server can stop reading the socket without
     /// deadlocking. On a narrowed connection, the driver is woken as soon as a handler reads.
-    pub fn is_all_unread(&self) -> bool {
+    pub fn are_all_streams_unread(&self) -> bool {
         !self.streams.is_empty()
             && self
                 .streams
@@ -385,7 +385,7 @@ impl Session {
             expected,
             window: Window::new(self.settings.stream_window),
             read_bytes: 0,
-            is_widened: false,
+            has_full_window: false,
             send_credit: 0,
             unsent: Bytes::new(),
             is_queued: false,
@@ -447,8 +447,12 @@ impl Session {
         // On a throttled connection, restore this stream's full window once its handler reads past
         // the length prefix, which means that it is ready for the whole message.
         let knows_length = stream.read_bytes >= PREFIX_BYTES;
-        if self.is_throttled && knows_length && !stream.is_widened && !stream.is_request_complete {
-            stream.is_widened = true;
+        if self.is_throttled
+            && knows_length
+            && !stream.has_full_window
+            && !stream.is_request_complete
+        {
+            stream.has_full_window = true;
             let payload = &(self.settings.stream_window - NARROW_WINDOW).to_be_bytes();
             Frame { kind: frame::WINDOW_UPDATE, flags: 0, stream: id, payload }
                 .write(&mut self.output);
@@ -466,7 +470,7 @@ impl Session {
             Poll::Ready(Some(data))
         };
 
-        // The driver must send any window update, or check `is_all_unread` again.
+        // The driver must send any window update, or check `are_all_streams_unread` again.
         if self.output.len() > before || (self.is_throttled && polled.is_ready()) {
             wake(&mut self.driver);
         }
@@ -709,16 +713,16 @@ impl Session {
     }
 
     /// Sets the initial send window of all streams, including open ones. The caller must call
-    /// `review_windows` afterward.
+    /// `check_stream_windows` afterward.
     pub(super) fn set_stream_window(&mut self, bytes: u32) {
         self.stream_send_window = bytes.into();
     }
 
     /// Checks the windows of all streams, and queues the streams whose window has opened.
-    pub(super) fn review_windows(&mut self) -> Result<(), Violation> {
+    pub(super) fn check_stream_windows(&mut self) -> Result<(), Violation> {
         for (id, stream) in &mut self.streams {
             if self.stream_send_window + stream.send_credit > NUMBER_MAX.into() {
-                return Err(TOO_WIDE);
+                return Err(WINDOW_OVERFLOW);
             }
             stream.enqueue(*id, self.stream_send_window, &mut self.queue);
         }
@@ -732,12 +736,13 @@ fn check_window_update(increment: u32, window: i64) -> Result<(), Violation> {
         return Err(Violation(Code::Protocol, "a window update of 0 bytes"));
     }
     if window > NUMBER_MAX.into() {
-        return Err(TOO_WIDE);
+        return Err(WINDOW_OVERFLOW);
     }
     Ok(())
 }
 
-pub(super) const TOO_WIDE: Violation = Violation(Code::FlowControl, "a window of 2 GiB or more");
+pub(super) const WINDOW_OVERFLOW: Violation =
+    Violation(Code::FlowControl, "a window of 2 GiB or more");
 
 impl Stream {
     /// Adds this stream to the send queue, if it has unsent data and its send window is open.

@@ -293,7 +293,7 @@ async fn stream_error_resets_only_that_stream() {
 #[tokio::test]
 async fn request_with_padding_and_trailers_is_parsed_byte_by_byte() {
     let mut raw = Raw::new().await;
-    let mut got = Vec::new();
+    let mut actual = Vec::new();
     let frames = [
         frame(HEADERS, PADDED | HAS_PRIORITY, 1, b"\x01\0\0\0\0\x10\x83\0"),
         frame(CONTINUATION, END_HEADERS, 1, b"\x86\x84"),
@@ -302,9 +302,9 @@ async fn request_with_padding_and_trailers_is_parsed_byte_by_byte() {
         frame(HEADERS, WHOLE, 1, b"\0\x01a\x01b"),
     ];
     for byte in frames.concat() {
-        got.extend(raw.send(&[vec![byte]]).await);
+        actual.extend(raw.send(&[vec![byte]]).await);
     }
-    assert_eq!(got[1..], [frame(DATA, 0, 1, b"x"), frame(DATA, END_STREAM, 1, b"")]);
+    assert_eq!(actual[1..], [frame(DATA, 0, 1, b"x"), frame(DATA, END_STREAM, 1, b"")]);
 }
 
 #[tokio::test]

@@ -259,8 +259,8 @@ mod tests {
         params.distinguished_name.push(DnType::CommonName, "alice");
         params.not_after = rcgen::date_time_ymd(2050, 1, 1);
         let key = KeyPair::generate().unwrap();
-        let made = params.self_signed(&key).unwrap();
-        let read = Certificate::parse(made.der()).unwrap();
+        let certificate = params.self_signed(&key).unwrap();
+        let read = Certificate::parse(certificate.der()).unwrap();
         let name = SubjectNames { common_name: "alice".to_string(), uris: vec![id] };
         assert_eq!(read.name(), name);
 
@@ -277,9 +277,9 @@ mod tests {
     #[test]
     fn wildcard_matches_exactly_one_label() {
         let params = CertificateParams::new(["*.a.example", "B.example", "::1"].map(String::from));
-        let made = params.unwrap().self_signed(&KeyPair::generate().unwrap());
-        let made = made.unwrap();
-        let read = Certificate::parse(made.der()).unwrap();
+        let certificate = params.unwrap().self_signed(&KeyPair::generate().unwrap());
+        let certificate = certificate.unwrap();
+        let read = Certificate::parse(certificate.der()).unwrap();
         let is_valid = |host: &str| read.is_valid_for(host);
         assert!(["x.a.example", "X.A.example.", "b.example", "::1"].into_iter().all(is_valid));
         assert!(!["a.example", "x.y.a.example", "x.b.example", "::2"].into_iter().any(is_valid));

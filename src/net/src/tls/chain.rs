@@ -42,7 +42,7 @@ impl Roots {
     ///
     /// Returns `None` if the issuer of one of `others` is in neither set, because a client could
     /// complete the chain by sending that certificate in its handshake.
-    pub(crate) fn cover(&self, others: &Roots, now: u64) -> Option<bool> {
+    pub(crate) fn would_accept(&self, others: &Roots, now: u64) -> Option<bool> {
         for other in others.all() {
             let is_root = self.all().any(|root| root.key() == other.key());
             if is_root || self.verify(other, &others.0, Usage::Client, now).is_ok() {

@@ -7,7 +7,7 @@ use crate::listen::SubjectNames;
 use crate::tls::certificate::{self, Certificate, Hosts, Usage};
 use crate::tls::chain::{INTERMEDIATES_MAX, Roots};
 use crate::tls::error::{ChainError, ContentError, TlsError};
-use crate::tls::reloaded::Reloaded;
+use crate::tls::reloaded::Reloadable;
 use crate::tls::validity::Validity;
 use crate::tls::{provider, signature};
 use detcd_config::PortTls;
@@ -73,7 +73,7 @@ enum CaSource {
     /// The system's CAs, as in Go. They are loaded lazily before the first handshake, because most
     /// servers never need them.
     System(SystemCas),
-    File(Arc<Reloaded<TrustedCas>>),
+    File(Arc<Reloadable<TrustedCas>>),
 }
 
 /// The result of the last attempt to load the system's CAs.
@@ -101,7 +101,7 @@ impl SystemCas {
 #[derive(Debug)]
 pub struct CertificatePolicy {
     cas: CaSource,
-    revoked: Option<Arc<Reloaded<Serials>>>,
+    revoked: Option<Arc<Reloadable<Serials>>>,
     /// Common names, and URIs such as SPIFFE IDs. An entry with `://` is a URI.
     allowed_names: Vec<String>,
     /// An entry such as `*.example.org` allows only certificates with that same wildcard.
@@ -119,7 +119,7 @@ impl CertificatePolicy {
         let cas = if !settings.trusted_ca_file.is_empty() {
             let flag = if is_peer_port { "--peer-trusted-ca-file" } else { "--trusted-ca-file" };
             let paths = vec![settings.trusted_ca_file.clone().into()];
-            let trusted = Reloaded::new(flag, paths, |files| {
+            let trusted = Reloadable::new(flag, paths, |files| {
                 TrustedCas::new(certificate::read_all(&files[0])?)
             })?;
             CaSource::File(Arc::new(trusted))
@@ -134,7 +134,7 @@ impl CertificatePolicy {
         } else {
             let flag = if is_peer_port { "--peer-crl-file" } else { "--client-crl-file" };
             let paths = vec![settings.crl_file.clone().into()];
-            Some(Arc::new(Reloaded::new(flag, paths, |files| certificate::revoked(&files[0]))?))
+            Some(Arc::new(Reloadable::new(flag, paths, |files| certificate::revoked(&files[0]))?))
         };
 
         for name in &settings.allowed_hostnames {
@@ -153,7 +153,7 @@ impl CertificatePolicy {
     }
 
     /// The CA file, if there is one.
-    pub fn file(&self) -> Option<&Arc<Reloaded<TrustedCas>>> {
+    pub fn file(&self) -> Option<&Arc<Reloadable<TrustedCas>>> {
         match &self.cas {
             CaSource::File(file) => Some(file),
             CaSource::None | CaSource::System(_) => None,
@@ -161,7 +161,7 @@ impl CertificatePolicy {
     }
 
     /// The CRL file, if there is one.
-    pub(crate) fn crl_file(&self) -> Option<&Arc<Reloaded<Serials>>> {
+    pub(crate) fn crl_file(&self) -> Option<&Arc<Reloadable<Serials>>> {
         self.revoked.as_ref()
     }
 

@@ -79,7 +79,7 @@ impl MemberDialer {
         clock: Arc<dyn Clock>,
     ) -> Result<MemberDialer, TlsError> {
         let reloader = Arc::new(Reloader::new(identity.clone(), Some(checks.clone())));
-        let builder = ClientConfig::builder_with_provider(provider::chosen(all));
+        let builder = ClientConfig::builder_with_provider(provider::for_settings(all));
         let builder = builder.with_protocol_versions(&provider::versions(all));
         let builder = builder.map_err(TlsError::Versions)?;
         let builder = builder.dangerous().with_custom_certificate_verifier(checks);

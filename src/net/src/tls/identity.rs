@@ -2,7 +2,7 @@
 
 use crate::tls::certificate::{self, Certificate};
 use crate::tls::error::{ContentError, TlsError};
-use crate::tls::reloaded::Reloaded;
+use crate::tls::reloaded::Reloadable;
 use crate::tls::validity::{DateError, Validity};
 use crate::tls::{key_file, provider};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 
 /// A certificate chain and its private key, loaded from two files.
 #[derive(Debug)]
-pub struct Identity(Reloaded<CertifiedKey>);
+pub struct Identity(Reloadable<CertifiedKey>);
 
 impl Identity {
     /// Loads a certificate and key from PEM files. `flag` identifies them in errors.
@@ -24,7 +24,7 @@ impl Identity {
     /// match the certificate.
     pub fn open(flag: &'static str, cert: &str, key: &str) -> Result<Arc<Identity>, TlsError> {
         let files = vec![cert.into(), key.into()];
-        Reloaded::new(flag, files, read).map(Identity).map(Arc::new)
+        Reloadable::new(flag, files, read).map(Identity).map(Arc::new)
     }
 
     /// The flag that specifies the certificate.

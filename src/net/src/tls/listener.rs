@@ -29,10 +29,10 @@ pub struct Listener {
 
 /// A URL could not be bound.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {url} for {whom}: {error}{}", bind_advice(.error))]
+#[error("cannot listen on {url} for {port_kind}: {error}{}", bind_advice(.error))]
 pub struct ListenError {
     url: String,
-    whom: String,
+    port_kind: String,
     error: io::Error,
 }
 
@@ -62,7 +62,8 @@ impl Drop for SocketFile {
 }
 
 impl Listener {
-    /// Listens on all the given URLs. `whom` describes their users in errors, such as "clients".
+    /// Listens on all the given URLs. `port_kind` describes their users in errors, such as
+    /// "clients".
     ///
     /// An `http` and an `https` URL may share an address, in which case each connection's first
     /// byte selects the protocol. This lets operators migrate a port's clients to TLS one at a
@@ -74,7 +75,7 @@ impl Listener {
         urls: &[Url],
         tls: Option<&Arc<Server>>,
         options: SocketOptions,
-        whom: &str,
+        port_kind: &str,
     ) -> Result<Vec<Listener>, ListenError> {
         let mut listeners: Vec<(&Url, Listener)> = Vec::new();
         for url in urls {
@@ -87,7 +88,7 @@ impl Listener {
 
             let bound = bind(url, options).map_err(|error| ListenError {
                 url: url.text.clone(),
-                whom: whom.to_string(),
+                port_kind: port_kind.to_string(),
                 error,
             })?;
             let tls = if url.is_secure() { tls.cloned() } else { None };

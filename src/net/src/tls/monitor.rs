@@ -2,7 +2,7 @@
 
 use crate::tls::checks::{Serials, TrustedCas};
 use crate::tls::identity::Identity;
-use crate::tls::reloaded::Reloaded;
+use crate::tls::reloaded::Reloadable;
 use crate::tls::validity::Validity;
 use detcd_env::{Clock, read_in_pool};
 use std::sync::Arc;
@@ -32,9 +32,9 @@ pub enum TlsFile {
     /// A certificate that this member presents, and its key.
     Own(Arc<Identity>),
     /// The trusted CAs.
-    Trusted(Arc<Reloaded<TrustedCas>>),
+    Trusted(Arc<Reloadable<TrustedCas>>),
     /// A revocation list.
-    Revoked(Arc<Reloaded<Serials>>),
+    Revoked(Arc<Reloadable<Serials>>),
 }
 
 impl TlsFile {
@@ -80,7 +80,7 @@ impl TlsFile {
 }
 
 /// Whether a certificate is due for renewal.
-fn is_late(validity: Validity, now: i64) -> bool {
+fn is_due_for_renewal(validity: Validity, now: i64) -> bool {
     let remaining = validity.not_after.saturating_sub(now);
     let lifetime = validity.not_after.saturating_sub(validity.not_before);
     remaining < WARNED_SECONDS.min(lifetime / 3)
@@ -108,7 +108,7 @@ pub async fn watch(files: Vec<TlsFile>, report: impl Fn(FileStatus), clock: &dyn
                     tracing::warn!(flag, "{text}");
                     warned_at[index] = Some(clock.now());
                 }
-            } else if is_late(validity, seconds) && is_due {
+            } else if is_due_for_renewal(validity, seconds) && is_due {
                 let days = (validity.not_after - seconds).div_euclid(24 * 3600);
                 tracing::warn!(flag, days, "a certificate expires soon; replace its file");
                 warned_at[index] = Some(clock.now());
@@ -131,8 +131,12 @@ mod tests {
     fn renewal_is_due_in_last_month_or_last_third_of_lifetime() {
         let day = 24 * 3600;
         let year = Validity { not_before: 0, not_after: 365 * day };
-        assert!(!is_late(year, 334 * day) && is_late(year, 336 * day) && is_late(year, 400 * day));
+        assert!(
+            !is_due_for_renewal(year, 334 * day)
+                && is_due_for_renewal(year, 336 * day)
+                && is_due_for_renewal(year, 400 * day)
+        );
         let hours = Validity { not_before: 0, not_after: day };
-        assert!(!is_late(hours, day / 2) && is_late(hours, day - 3600));
+        assert!(!is_due_for_renewal(hours, day / 2) && is_due_for_renewal(hours, day - 3600));
     }
 }

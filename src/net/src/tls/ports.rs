@@ -116,7 +116,7 @@ pub fn shares_ca(tls: &Tls, now: Duration) -> Result<Option<bool>, TlsError> {
 
     let member_cas = read_roots(&tls.members.trusted_ca_file)?;
     let client_cas = read_roots(&tls.clients.trusted_ca_file)?;
-    Ok(member_cas.cover(&client_cas, now.as_secs()))
+    Ok(member_cas.would_accept(&client_cas, now.as_secs()))
 }
 
 fn read_roots(path: &str) -> Result<Roots, TlsError> {

@@ -34,7 +34,7 @@ pub(super) fn is_encoding_of(der: &[u8], identifier: AlgorithmIdentifier) -> boo
 }
 
 /// The algorithms that `--cipher-suites` allows. As in Go, that flag does not limit TLS 1.3.
-pub fn chosen(settings: &Tls) -> Arc<CryptoProvider> {
+pub fn for_settings(settings: &Tls) -> Arc<CryptoProvider> {
     let mut provider = all();
     if !settings.cipher_suites.is_empty() {
         provider.cipher_suites.retain(|suite| {
@@ -60,11 +60,11 @@ mod tests {
 
     #[test]
     fn every_cipher_suite_is_selectable_by_name() {
-        let all = chosen(&Tls::default()).cipher_suites.len();
+        let all = for_settings(&Tls::default()).cipher_suites.len();
         assert_eq!(all, SUITES.len() + 3);
         for name in SUITES {
             let settings = Tls { cipher_suites: vec![name.to_string()], ..Tls::default() };
-            assert_eq!(chosen(&settings).cipher_suites.len(), 1 + 3, "{name}");
+            assert_eq!(for_settings(&settings).cipher_suites.len(), 1 + 3, "{name}");
         }
     }
 }

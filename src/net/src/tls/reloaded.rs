@@ -15,15 +15,15 @@ type Parse<T> = dyn Fn(&[Vec<u8>]) -> Result<T, ContentError> + Send + Sync;
 ///
 /// `Reloader` checks the files' metadata before each handshake. If it finds a partially written
 /// file, or a new certificate with the old key, the last good value stays in use until the files
-/// are valid again, and [`Reloaded::has_failed`] returns `true`.
-pub struct Reloaded<T> {
+/// are valid again, and [`Reloadable::has_failed`] returns `true`.
+pub struct Reloadable<T> {
     /// The flag that specifies the files, for error messages.
     flag: &'static str,
     files: Vec<PathBuf>,
-    make: Box<Parse<T>>,
+    parse: Box<Parse<T>>,
     /// The files' stamps, taken before the last read so that the next check detects any change made
     /// during the read.
-    seen: Mutex<Vec<Option<Stamp>>>,
+    last_stamps: Mutex<Vec<Option<FileStamp>>>,
     /// The most recently loaded value. This lock is never held during file I/O.
     current: Mutex<Current<T>>,
 }
@@ -36,16 +36,16 @@ struct Current<T> {
 
 /// The metadata used to detect file changes. Times are (seconds, nanoseconds) pairs.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Stamp {
+struct FileStamp {
     inode: u64,
     bytes: u64,
     modified: (i64, i64),
     changed: (i64, i64),
 }
 
-fn stamp(file: &PathBuf) -> Option<Stamp> {
+fn stamp(file: &PathBuf) -> Option<FileStamp> {
     let data = fs::metadata(file).ok()?;
-    Some(Stamp {
+    Some(FileStamp {
         inode: data.ino(),
         bytes: data.size(),
         modified: (data.mtime(), data.mtime_nsec()),
@@ -53,20 +53,20 @@ fn stamp(file: &PathBuf) -> Option<Stamp> {
     })
 }
 
-impl<T> Reloaded<T> {
+impl<T> Reloadable<T> {
     /// Performs the initial load.
     ///
     /// # Errors
-    /// Fails if a file cannot be read or `make` rejects the contents.
+    /// Fails if a file cannot be read or `parse` rejects the contents.
     pub fn new(
         flag: &'static str,
         files: Vec<PathBuf>,
-        make: impl Fn(&[Vec<u8>]) -> Result<T, ContentError> + Send + Sync + 'static,
-    ) -> Result<Reloaded<T>, TlsError> {
-        let seen = Mutex::new(files.iter().map(stamp).collect());
-        let value = Arc::new(read(flag, &files, &make)?);
+        parse: impl Fn(&[Vec<u8>]) -> Result<T, ContentError> + Send + Sync + 'static,
+    ) -> Result<Reloadable<T>, TlsError> {
+        let last_stamps = Mutex::new(files.iter().map(stamp).collect());
+        let value = Arc::new(read(flag, &files, &parse)?);
         let current = Mutex::new(Current { value, error: None });
-        Ok(Reloaded { flag, files, make: Box::new(make), seen, current })
+        Ok(Reloadable { flag, files, parse: Box::new(parse), last_stamps, current })
     }
 
     pub fn flag(&self) -> &'static str {
@@ -86,10 +86,10 @@ impl<T> Reloaded<T> {
     /// Reloads the files if they have changed or could not be read last time. Blocks on disk I/O.
     pub(crate) fn reload(&self) {
         // Serialize reloads, or one with older contents could finish last.
-        let mut seen = self.seen.lock();
-        let stamps: Vec<Option<Stamp>> = self.files.iter().map(stamp).collect();
-        let has_changed = stamps != *seen;
-        *seen = stamps;
+        let mut last_stamps = self.last_stamps.lock();
+        let stamps: Vec<Option<FileStamp>> = self.files.iter().map(stamp).collect();
+        let has_changed = stamps != *last_stamps;
+        *last_stamps = stamps;
 
         // Read errors can be transient, such as too many open files, so retry even if the files
         // have not changed.
@@ -97,7 +97,7 @@ impl<T> Reloaded<T> {
             return;
         }
 
-        match read(self.flag, &self.files, &*self.make) {
+        match read(self.flag, &self.files, &*self.parse) {
             Ok(value) => {
                 tracing::info!(files = self.flag, "reloaded a changed TLS file");
                 *self.lock() = Current { value: Arc::new(value), error: None };
@@ -120,17 +120,17 @@ impl<T> Reloaded<T> {
     }
 }
 
-fn read<T>(flag: &'static str, files: &[PathBuf], make: &Parse<T>) -> Result<T, TlsError> {
+fn read<T>(flag: &'static str, files: &[PathBuf], parse: &Parse<T>) -> Result<T, TlsError> {
     let mut contents = Vec::new();
     for path in files {
         let bytes =
             fs::read(path).map_err(|error| TlsError::Read { flag, path: path.clone(), error })?;
         contents.push(bytes);
     }
-    make(&contents).map_err(|error| TlsError::Content { flag, paths: files.to_vec(), error })
+    parse(&contents).map_err(|error| TlsError::Content { flag, paths: files.to_vec(), error })
 }
 
-impl<T> fmt::Debug for Reloaded<T> {
+impl<T> fmt::Debug for Reloadable<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Reloaded({})", self.flag)
     }
@@ -153,7 +153,7 @@ mod tests {
     fn failed_read_is_retried_even_if_file_is_unchanged() {
         let path = temporary_path("reread");
         fs::write(&path, "2").unwrap();
-        let value = Reloaded::new("--number", vec![path.clone()], number).unwrap();
+        let value = Reloadable::new("--number", vec![path.clone()], number).unwrap();
 
         // Simulate a change from 1 to 2 that was detected but could not be read.
         {
@@ -173,7 +173,7 @@ mod tests {
     fn reload_applies_valid_changes_and_keeps_last_good_value() {
         let path = temporary_path("invalid");
         fs::write(&path, "1").unwrap();
-        let value = Reloaded::new("--number", vec![path.clone()], number).unwrap();
+        let value = Reloadable::new("--number", vec![path.clone()], number).unwrap();
         assert_eq!(*value.current(), 1);
         let reload = || {
             value.reload();
@@ -204,7 +204,7 @@ mod tests {
     fn reload_detects_atomic_replacement_by_a_file_of_the_same_length() {
         let path = temporary_path("replaced");
         fs::write(&path, "333").unwrap();
-        let value = Reloaded::new("--number", vec![path.clone()], number).unwrap();
+        let value = Reloadable::new("--number", vec![path.clone()], number).unwrap();
 
         let replacement = temporary_path("replacement");
         fs::write(&replacement, "444").unwrap();
@@ -217,7 +217,8 @@ mod tests {
 
     #[test]
     fn first_load_fails_if_the_file_is_missing() {
-        let error = Reloaded::new("--number", vec![temporary_path("missing")], number).unwrap_err();
+        let error =
+            Reloadable::new("--number", vec![temporary_path("missing")], number).unwrap_err();
         assert!(error.to_string().starts_with("--number: cannot read"), "{error}");
     }
 }

@@ -39,7 +39,7 @@ pub struct Server {
     /// so that inbound connections cannot delay peer lookups.
     resolver: Resolver,
     /// Whether to attach the names in a client's certificate to its requests.
-    names_clients: bool,
+    attaches_client_names: bool,
 }
 
 impl Server {
@@ -53,7 +53,7 @@ impl Server {
         identity: Arc<Identity>,
         checks: &Arc<CertificatePolicy>,
     ) -> Result<Server, TlsError> {
-        let builder = ServerConfig::builder_with_provider(provider::chosen(all));
+        let builder = ServerConfig::builder_with_provider(provider::for_settings(all));
         let builder = builder.with_protocol_versions(&provider::versions(all));
         let checks = if port.asks_for_certificates() { Some(checks.clone()) } else { None };
         Ok(Server {
@@ -64,7 +64,7 @@ impl Server {
             checks,
             checks_address: port.checks_address && port.asks_for_certificates(),
             resolver: Resolver::default(),
-            names_clients: port.client_cert_auth,
+            attaches_client_names: port.client_cert_auth,
         })
     }
 
@@ -124,7 +124,7 @@ impl Server {
             let certificate = checks.take_verified();
             let certificate = certificate.ok_or(Error::NoCertificatesPresented.to_string())?;
             let hosts = certificate.hosts();
-            if self.names_clients {
+            if self.attaches_client_names {
                 names = Some(certificate.name());
             }
 

@@ -256,11 +256,11 @@ impl Method {
 }
 
 type Values = (PathAndQuery, Request<BoxMessageStream>);
-type Serving = BoxFuture<Response<BoxMessageStream>, Status>;
+type ServeFuture = BoxFuture<Response<BoxMessageStream>, Status>;
 
 /// A generated gRPC server, exposed as an HTTP service.
 pub struct HttpService {
-    server: Arc<dyn Fn(Values) -> Serving + Send + Sync>,
+    server: Arc<dyn Fn(Values) -> ServeFuture + Send + Sync>,
     message_bytes_max: usize,
 }
 
@@ -268,7 +268,7 @@ impl HttpService {
     /// Wraps a generated server. Requests larger than `message_bytes_max` are rejected.
     pub fn new<S>(server: S, message_bytes_max: usize) -> HttpService
     where
-        S: Service<Values, Future = Serving> + Clone + Send + Sync + 'static,
+        S: Service<Values, Future = ServeFuture> + Clone + Send + Sync + 'static,
     {
         HttpService { server: Arc::new(move |call| server.clone().call(call)), message_bytes_max }
     }

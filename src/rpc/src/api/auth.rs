@@ -89,7 +89,9 @@ pub(super) async fn list_users(
     let users = call
         .api
         .auth
-        .read_auth(call.caller, |store, identity| store.is_admin(identity).map(|()| store.users()))
+        .read_auth(call.caller, |store, identity| {
+            store.check_admin(identity).map(|()| store.users())
+        })
         .await?;
     Ok(pb::AuthUserListResponse { header: Some(call.api.status.header()), users })
 }
@@ -166,7 +168,9 @@ pub(super) async fn list_roles(
     let roles = call
         .api
         .auth
-        .read_auth(call.caller, |store, identity| store.is_admin(identity).map(|()| store.roles()))
+        .read_auth(call.caller, |store, identity| {
+            store.check_admin(identity).map(|()| store.roles())
+        })
         .await?;
     Ok(pb::AuthRoleListResponse { header: Some(call.api.status.header()), roles })
 }

@@ -65,7 +65,11 @@ impl Bounds {
         let count = count.ok_or_else(|| self.too_many_fields())?;
 
         // A transaction's operations are the largest list elements in any request.
-        hold(permit, COPIES * message.len() + count.elements * size_of::<RequestOp>()).await
+        reserve_for_request(
+            permit,
+            COPIES * message.len() + count.elements * size_of::<RequestOp>(),
+        )
+        .await
     }
 
     /// Waits until a JSON message may be converted to protobuf. Fails if it has too many values.
@@ -88,9 +92,9 @@ impl Bounds {
 
 /// Reserves memory for a request until its RPC finishes, because tonic keeps the buffer that long.
 /// A long-lived RPC, such as Watch, fails instead of waiting for memory.
-pub(crate) async fn hold(permit: &Permit, bytes: usize) -> Result<(), Status> {
+pub(crate) async fn reserve_for_request(permit: &Permit, bytes: usize) -> Result<(), Status> {
     let held = if permit.kind().is_long {
-        permit.keep_request(bytes)
+        permit.retain_request_bytes(bytes)
     } else {
         permit.reserve(bytes).await
     };

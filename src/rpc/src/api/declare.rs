@@ -73,7 +73,7 @@ macro_rules! unary_request {
                 $subject(self)
             }
 
-            fn handle(self: Box<Self>, call: UnaryCall<'_>) -> Handling<'_> {
+            fn handle(self: Box<Self>, call: UnaryCall<'_>) -> UnaryFuture<'_> {
                 Box::pin(async move {
                     let response: <$request as Unary>::Response =
                         $handler(call, *self).await.map_err(IntoStatus::into_status)?;

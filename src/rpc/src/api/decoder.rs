@@ -23,7 +23,7 @@ pub(crate) struct Messages {
 
 impl Messages {
     pub(crate) fn new(body: Body, bounds: Bounds, permit: Permit) -> Messages {
-        let encoded = Streaming::new_request(Undecoded, body, None, Some(bounds.bytes_max));
+        let encoded = Streaming::new_request(RawDecoder, body, None, Some(bounds.bytes_max));
         Messages { encoded: Box::new(encoded), bounds, permit }
     }
 
@@ -81,9 +81,9 @@ pub(super) async fn decoded<M: Message + Default>(
 }
 
 /// A decoder that returns each message's raw bytes.
-struct Undecoded;
+struct RawDecoder;
 
-impl Decoder for Undecoded {
+impl Decoder for RawDecoder {
     type Item = Bytes;
     type Error = Status;
 

@@ -128,13 +128,13 @@ async fn encode_large(
 pub(crate) enum Handler {
     /// Decodes the request, for [`Api::serve_unary`].
     Unary(fn(Bytes) -> Result<Box<dyn UnaryRequest>, Status>),
-    Stream(for<'a> fn(&'a Api, &'a Method, Request<Messages>) -> Opening<'a>),
+    Stream(for<'a> fn(&'a Api, &'a Method, Request<Messages>) -> OpenStreamFuture<'a>),
 }
 
 /// A future that resolves to a unary response.
-pub(crate) type Handling<'a> = BoxFuture<'a, Result<Box<dyn AnyMessage>, Status>>;
+pub(crate) type UnaryFuture<'a> = BoxFuture<'a, Result<Box<dyn AnyMessage>, Status>>;
 /// A future that resolves to a streaming response body.
-type Opening<'a> = BoxFuture<'a, Result<Body, Status>>;
+type OpenStreamFuture<'a> = BoxFuture<'a, Result<Body, Status>>;
 
 /// A unary request. Implemented by the macro in `table.rs`.
 pub(crate) trait UnaryRequest: Message {
@@ -142,7 +142,7 @@ pub(crate) trait UnaryRequest: Message {
     fn subject(&self) -> Subject;
 
     /// Calls the handler.
-    fn handle(self: Box<Self>, call: UnaryCall<'_>) -> Handling<'_>;
+    fn handle(self: Box<Self>, call: UnaryCall<'_>) -> UnaryFuture<'_>;
 }
 
 /// A unary RPC that has passed the interceptor.

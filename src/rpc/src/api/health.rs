@@ -27,10 +27,10 @@ pub(super) async fn watch(
     request: Request<HealthCheckRequest>,
 ) -> Result<Responses<HealthCheckResponse>, Status> {
     let interceptor = &call.api.interceptor;
-    let counted = call.method.counters.begin(interceptor.clock.now());
+    let call_metrics = call.method.counters.begin(interceptor.clock.now());
     call.method.counters.received(request.get_ref().encoded_len());
     interceptor.identify(&permit(request.extensions()), &Identity::Anonymous)?;
-    let accepted = interceptor.accept_stream(counted, request.metadata());
+    let accepted = interceptor.accept_stream(call_metrics, request.metadata());
 
     let lifecycle = interceptor.lifecycle.clone();
     // gRPC's health protocol keeps the stream open after reporting an unknown service.

@@ -33,7 +33,7 @@ pub(crate) struct Interceptor {
 /// A unary RPC between `Interceptor::begin` and `Interceptor::end`.
 pub(crate) struct StartedCall<'a> {
     method: &'a Method,
-    counted: OpenCall,
+    call_metrics: OpenCall,
     request_bytes: usize,
     record: Option<Box<Record>>,
     credentials: Credentials,
@@ -80,12 +80,12 @@ impl Interceptor {
         subject: &dyn Fn() -> Subject,
         permit: Permit,
     ) -> StartedCall<'a> {
-        let counted = method.counters.begin(self.clock.now());
+        let call_metrics = method.counters.begin(self.clock.now());
         method.counters.received(request_bytes);
 
         StartedCall {
             method,
-            counted,
+            call_metrics,
             request_bytes,
             record: self.record(method, subject, || Origin::new(extensions)),
             credentials: metadata.credentials(extensions),
@@ -120,7 +120,7 @@ impl Interceptor {
 
         let response_bytes = response.unwrap_or(0);
         let now = self.clock.now();
-        let took = now - call.counted.started_at;
+        let took = now - call.call_metrics.started_at;
         if took > self.settings.flags.warning_unary_request_duration
             && let Some(suppressed) = self.slow_warnings.allows(now)
         {
@@ -138,8 +138,8 @@ impl Interceptor {
         // As in etcd, an error counts as a sent message too.
         call.method.counters.sent(response_bytes);
 
-        // The request is counted under this code when `counted` is dropped.
-        call.counted.code = response.map_or_else(Status::code, |_| Code::Ok);
+        // The request is counted under this code when `call_metrics` is dropped.
+        call.call_metrics.code = response.map_or_else(Status::code, |_| Code::Ok);
     }
 
     /// Identifies and checks a stream's caller, then calls `open`. The attempt is audited whether
@@ -151,7 +151,7 @@ impl Interceptor {
         subject: fn(&T) -> Subject,
         open: impl FnOnce(Caller, T) -> F,
     ) -> Result<(S, OpenStream), Status> {
-        let mut counted = method.counters.begin(self.clock.now());
+        let mut call_metrics = method.counters.begin(self.clock.now());
         let mut record =
             self.record(method, || subject(request.get_ref()), || Origin::of(&request));
         let credentials = credentials(&request);
@@ -171,9 +171,9 @@ impl Interceptor {
         }
 
         match opened {
-            Ok(opened) => Ok((opened, self.accept_stream(counted, &metadata))),
+            Ok(opened) => Ok((opened, self.accept_stream(call_metrics, &metadata))),
             Err(rejection) => {
-                counted.code = rejection.code();
+                call_metrics.code = rejection.code();
                 Err(rejection)
             }
         }

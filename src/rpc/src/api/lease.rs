@@ -25,7 +25,7 @@ use tonic::{Request, Status};
 /// The maximum number of concurrent keep-alives per stream, not counting those that are stuck.
 const KEEP_ALIVES_IN_FLIGHT: Threshold = Threshold::new("lease/alives-under-way", 256, 1);
 /// The memory charged for each in-flight keep-alive.
-const ALIVE_BYTES: usize = 1 << 10;
+const KEEP_ALIVE_BYTES: usize = 1 << 10;
 
 pub(super) async fn grant(
     call: UnaryCall<'_>,
@@ -171,7 +171,10 @@ async fn renew_in_order(
     }
 
     // Release the memory that was charged for this renewal. `renew` explains the reference count.
-    stream.caller.permit.keep_only((Arc::strong_count(&stream) - 1) * ALIVE_BYTES);
+    stream
+        .caller
+        .permit
+        .release_retained_above((Arc::strong_count(&stream) - 1) * KEEP_ALIVE_BYTES);
     response
 }
 
@@ -184,7 +187,11 @@ async fn renew(
     let request = request?;
     // Each in-flight renewal holds a reference to the stream, so the reference count gives the
     // number of renewals to charge memory for.
-    stream.caller.permit.keep(Arc::strong_count(stream) * ALIVE_BYTES).map_err(to_status)?;
+    stream
+        .caller
+        .permit
+        .retain_bytes(Arc::strong_count(stream) * KEEP_ALIVE_BYTES)
+        .map_err(to_status)?;
 
     let id = request.id;
     let header = Some(stream.interceptor.status.header());

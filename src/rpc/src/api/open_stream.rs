@@ -36,7 +36,7 @@ impl OpenStream {
         responses: impl Stream<Item = Result<M, Status>> + Send + 'static,
     ) -> BoxStream<'static, Result<M, Status>> {
         let mut responses = responses.boxed();
-        let counted = stream::poll_fn(move |cx| {
+        let counted_responses = stream::poll_fn(move |cx| {
             if let Some(leader_lost) = &mut self.leader_lost
                 && leader_lost.poll_unpin(cx).is_ready()
             {
@@ -49,7 +49,7 @@ impl OpenStream {
             self.call.count(&next);
             Poll::Ready(next)
         });
-        counted.boxed()
+        counted_responses.boxed()
     }
 }
 

@@ -13,7 +13,7 @@
 //! - `json`: the gateway paths (the `google.api.http` option in etcd's `.proto` files).
 
 use crate::api::declare::{handler, rpcs, unary_request};
-use crate::api::handler::{Handler, Handling, IntoStatus, StreamCall, UnaryCall, UnaryRequest};
+use crate::api::handler::{Handler, IntoStatus, StreamCall, UnaryCall, UnaryFuture, UnaryRequest};
 use crate::api::rpc::{Check, Rpc, Shape};
 use crate::api::{
     auth, cluster, decoder, election, encoder, health, kv, lease, lock, maintenance, subject, watch,

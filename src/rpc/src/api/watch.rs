@@ -49,7 +49,7 @@ pub(super) async fn watch(
     let failures = &call.api.interceptor.metrics.server_stream_failures_total;
     let responses = WatchStream {
         interceptor: call.api.interceptor.clone(),
-        opener: caller.identity,
+        stream_identity: caller.identity,
         credentials,
         origin,
         session,
@@ -72,7 +72,7 @@ pub(super) async fn watch(
 struct WatchStream {
     interceptor: Arc<Interceptor>,
     /// The identity that opened the stream.
-    opener: Identity,
+    stream_identity: Identity,
     /// Kept so that each new watcher is authorized against the permissions in effect at the time.
     credentials: Credentials,
     origin: Origin,
@@ -175,7 +175,7 @@ impl WatchStream {
         self.permit.may_watch()?;
 
         let key_bytes = create.key.len() + create.range_end.len();
-        self.permit.keep(charged_bytes + WATCHER_BYTES + KEY_COPIES * key_bytes)
+        self.permit.retain_bytes(charged_bytes + WATCHER_BYTES + KEY_COPIES * key_bytes)
     }
 
     /// Updates the permit's watcher count and memory charge to match the current watchers,
@@ -184,7 +184,7 @@ impl WatchStream {
         let (count, key_bytes) = self.session.watchers();
         let bytes = count * WATCHER_BYTES + KEY_COPIES * key_bytes;
         self.permit.set(Charge::Watchers, count);
-        self.permit.keep_only(bytes);
+        self.permit.release_retained_above(bytes);
         bytes
     }
 
@@ -214,7 +214,7 @@ impl WatchStream {
             || (self.subject)(create),
             || self.origin.clone(),
         );
-        let identity = self.interceptor.auth.reidentify(&self.opener, &self.credentials);
+        let identity = self.interceptor.auth.reidentify(&self.stream_identity, &self.credentials);
 
         let rejection = match self.admit_watcher(create) {
             Ok(()) => self.session.create(&identity, create),

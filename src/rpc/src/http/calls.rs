@@ -1,7 +1,7 @@
 //! Serves the requests on a connection. With HTTP/2, each request runs in its own task.
 
 use crate::http::deadline;
-use crate::http::listener::{HttpListener, Role, counted, is_grpc, is_grpc_type};
+use crate::http::listener::{HttpListener, Role, charged_response, is_grpc, is_grpc_type};
 use crate::http::unary::{self, Remainder};
 use detcd_env::Threshold;
 use detcd_env::{Clock, MonotonicTime, Signal, wakeups};
@@ -81,7 +81,7 @@ impl Client {
         }
         let response = match rest {
             Remainder::Nothing => return,
-            Remainder::Response(response) => counted(*response, permit.clone()),
+            Remainder::Response(response) => charged_response(*response, permit.clone()),
             Remainder::Request(body) => match head.take_request(body) {
                 Some(request) if is_grpc(request.headers()) => self.respond(request, permit).await,
                 Some(request) => self.serve_page(request, permit).await,
@@ -202,7 +202,7 @@ impl Calls for ClientCalls {
         self.count_buffers(session);
 
         let was_paused = self.is_paused;
-        self.is_paused = self.is_throttled && session.is_all_unread();
+        self.is_paused = self.is_throttled && session.are_all_streams_unread();
         if was_paused && !self.is_paused {
             cx.waker().wake_by_ref();
         }
@@ -212,10 +212,11 @@ impl Calls for ClientCalls {
     /// `deadline_of` fails.
     fn start(&mut self, head: &mut Head, call: Call) {
         let is_grpc = head.header("content-type").is_some_and(is_grpc_type);
-        let is_fast = is_grpc && unary::is_fast(head.path());
+        let is_fast_path = is_grpc && unary::is_fast_path(head.path());
 
-        let kind = if is_fast { Kind::default() } else { self.client.listener.kind(head.path()) };
-        let bytes = if is_fast { FAST_CALL_BYTES } else { CALL_BYTES };
+        let kind =
+            if is_fast_path { Kind::default() } else { self.client.listener.kind(head.path()) };
+        let bytes = if is_fast_path { FAST_CALL_BYTES } else { CALL_BYTES };
         let bytes = bytes + HEAD_FACTOR * head.bytes();
         // `false`: this is not the connection's only request, so it can be evicted separately.
         let Some(permit) = self.client.permit.call(kind, bytes, false) else {
@@ -233,7 +234,7 @@ impl Calls for ClientCalls {
             }
         };
 
-        let start = if is_fast { start_fast } else { start_other };
+        let start = if is_fast_path { start_fast } else { start_other };
         start(Started { client: self.client.clone(), call, deadline, permit, is_grpc }, take(head));
     }
 }
@@ -284,7 +285,7 @@ impl Started {
                 // after `CANCEL`.
                 self.call.abort(response, Code::Internal);
             }
-            () = deadline::passed(&*self.client.listener.clock, self.deadline) => {
+            () = deadline::wait_for_expiry(&*self.client.listener.clock, self.deadline) => {
                 self.call.abort(deadline::exceeded().into_http(), Code::Cancel);
             }
         }

@@ -2,7 +2,7 @@
 
 use crate::http::calls::{Client, ClientCalls};
 use crate::http::charged_socket::ChargedSocket;
-use crate::http::gateway::{self, paths::behind_prefix};
+use crate::http::gateway::{self, paths::strip_gateway_prefix};
 use crate::http::listener::{HttpListener, Role, is_grpc};
 use crate::http::settings;
 use crate::http::smuggling::{self, RequestEnd};
@@ -157,7 +157,7 @@ async fn serve_http1(
     ending: &Shutdown<'_>,
 ) {
     let has_requests = AtomicBool::new(false);
-    let page = &OpenPage::default();
+    let page = &HalfCloseGuard::default();
     let socket = tokio::io::join(reading.chain(page), writing);
 
     // Set by the service if the last request was an accepted WebSocket handshake.
@@ -165,8 +165,9 @@ async fn serve_http1(
 
     let service = service_fn(|request: Request<Incoming>| {
         has_requests.store(true, Ordering::Relaxed);
-        let is_call = is_grpc(request.headers()) || behind_prefix(request.uri().path()).is_some();
-        // While a plain HTTP request is served, hide a half-close from hyper; see `OpenPage`.
+        let is_call =
+            is_grpc(request.headers()) || strip_gateway_prefix(request.uri().path()).is_some();
+        // While a plain HTTP request is served, hide a half-close from hyper; see `HalfCloseGuard`.
         page.set(!is_call);
         Box::pin(async move {
             let _busy = if is_call {
@@ -247,19 +248,19 @@ async fn respond_http1(
 /// `nc` half-closes the connection right after requesting `/health`, which hyper would treat as a
 /// disconnect, dropping the request.
 #[derive(Default)]
-struct OpenPage {
+struct HalfCloseGuard {
     is_open: AtomicBool,
     reader: AtomicWaker,
 }
 
-impl OpenPage {
+impl HalfCloseGuard {
     fn set(&self, is_open: bool) {
         self.is_open.store(is_open, Ordering::Relaxed);
         self.reader.wake();
     }
 }
 
-impl AsyncRead for &OpenPage {
+impl AsyncRead for &HalfCloseGuard {
     /// Reports EOF, unless a plain HTTP request is being served.
     fn poll_read(
         self: Pin<&mut Self>,
@@ -296,7 +297,7 @@ async fn serve_http2(stream: ChargedSocket, client: Arc<Client>, ending: &Shutdo
         }
         () = close => {}
         () = drain(&client.listener, &session, clock) => {}
-        () = ignores_ping(&client, &session, clock) => tracing::debug!("keepalive ping timed out"),
+        () = ping_timeout(&client, &session, clock) => tracing::debug!("keepalive ping timed out"),
     }
 }
 
@@ -332,7 +333,7 @@ async fn drain(listener: &HttpListener, session: &Mutex<Session>, clock: &dyn Cl
 }
 
 /// Pings an idle client, and completes if it does not respond.
-async fn ignores_ping(client: &Client, session: &Mutex<Session>, clock: &dyn Clock) {
+async fn ping_timeout(client: &Client, session: &Mutex<Session>, clock: &dyn Clock) {
     loop {
         let last_received = client.last_received.get();
         clock.sleep_until(last_received + settings::ping_interval(&client.listener)).await;

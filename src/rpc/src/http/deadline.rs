@@ -58,7 +58,7 @@ pub(crate) fn exceeded() -> Status {
 }
 
 /// Completes at the deadline, if there is one. No timer is set until the first poll.
-pub(crate) async fn passed(clock: &dyn Clock, deadline: Option<MonotonicTime>) {
+pub(crate) async fn wait_for_expiry(clock: &dyn Clock, deadline: Option<MonotonicTime>) {
     match deadline {
         Some(deadline) => clock.sleep_until(deadline).await,
         None => pending().await,

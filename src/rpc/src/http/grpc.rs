@@ -22,7 +22,7 @@ use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::{Code, Status};
 
 /// The suffix of the decoder's error for a message that is nested too deeply.
-const TOO_DEEP: &str = "recursion limit reached";
+const RECURSION_ERROR: &str = "recursion limit reached";
 
 /// The gRPC services on the client port.
 pub struct Services {
@@ -70,7 +70,7 @@ pub async fn respond(services: &Services, request: Request<Body>) -> Response<Bo
 
     match serve(services, route, request).await {
         Ok(body) => response(body),
-        Err(status) => reworded(route.rpc.path, &status).unwrap_or(status).into_http(),
+        Err(status) => to_etcd_status(route.rpc.path, &status).unwrap_or(status).into_http(),
     }
 }
 
@@ -127,11 +127,11 @@ fn unknown(path: &str, has_service: bool) -> Status {
 }
 
 /// Returns etcd's equivalent of a tonic error, or `None` if it needs no change.
-fn reworded(path: &str, status: &Status) -> Option<Status> {
+fn to_etcd_status(path: &str, status: &Status) -> Option<Status> {
     match status.code() {
         // Only a transaction can be nested this deeply. The original message would list all 100
         // levels.
-        Code::Internal if path.ends_with("/Txn") && status.message().ends_with(TOO_DEEP) => {
+        Code::Internal if path.ends_with("/Txn") && status.message().ends_with(RECURSION_ERROR) => {
             Some(to_status(Error::TooManyOps))
         }
         _ => None,
@@ -148,7 +148,7 @@ mod tests {
         let unknown = unknown(path, true);
         assert_eq!(unknown.message(), "unknown method Nonsense for service etcdserverpb.KV");
         let absent = Status::new(Code::Unimplemented, "MemberAdd is not there yet");
-        assert!(reworded(path, &absent).is_none());
+        assert!(to_etcd_status(path, &absent).is_none());
     }
 
     #[test]

@@ -34,7 +34,7 @@ const SHORT_BYTES_MAX: Threshold = Threshold::new("gzip/short-bytes-max", 16 << 
 ///
 /// # Errors
 /// Fails if the encoding is unknown. All error messages match grpc-go's.
-pub(crate) fn expanded(
+pub(crate) fn with_decompression(
     mut request: Request<Body>,
     permit: &Permit,
     bytes_max: usize,
@@ -208,7 +208,7 @@ mod tests {
         let frames: Vec<_> = body.chunks(frame_bytes).map(frame).collect();
         let body = Body::new(StreamBody::new(stream::iter(frames)));
         let request = Request::builder().header(HEADER, "gzip").body(body).unwrap();
-        let request = expanded(request, &Permit::default(), BYTES_MAX).unwrap();
+        let request = with_decompression(request, &Permit::default(), BYTES_MAX).unwrap();
         let mut body = request.into_body();
         let mut output = Vec::new();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

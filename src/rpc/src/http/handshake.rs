@@ -96,7 +96,7 @@ impl TlsAcceptor {
         let Some(suppressed) = self.logged.allows(now) else { return };
         let advice = if self.port == "members" { Some(detcd_net::advice(reason)) } else { None };
         tracing::warn!(
-            remote_addr = shown(from),
+            remote_addr = format_address(from),
             error = reason,
             advice,
             suppressed,
@@ -107,7 +107,7 @@ impl TlsAcceptor {
 }
 
 /// Formats a client address for logging.
-fn shown(from: Option<IpAddr>) -> String {
+fn format_address(from: Option<IpAddr>) -> String {
     from.map_or("a unix socket".to_string(), |from| from.to_string())
 }
 

@@ -58,7 +58,7 @@ impl HostPolicy {
 
     /// Whether a request has no origin, an origin with this server's host and port, or one
     /// explicitly listed in `--cors`. `is_secure` is whether the connection uses TLS.
-    pub(crate) fn knows_origin(&self, headers: &HeaderMap, is_secure: bool) -> bool {
+    pub(crate) fn is_trusted_origin(&self, headers: &HeaderMap, is_secure: bool) -> bool {
         let Some(origin) = headers.get(ORIGIN) else { return true };
         let origin = origin.to_str().unwrap_or_default();
         let Some((scheme, authority)) = origin.split_once("://") else { return false };
@@ -95,11 +95,11 @@ fn origin(url: &Url) -> String {
 
 /// The host name in a request, without the port.
 fn host<B>(request: &Request<B>) -> &str {
-    let named = request.headers().get(HOST).and_then(|host| host.to_str().ok());
+    let host_header = request.headers().get(HOST).and_then(|host| host.to_str().ok());
     let authority = request.uri().authority().map(hyper::http::uri::Authority::as_str);
 
     // An absolute request target overrides `Host` (RFC 9112, section 3.2.2).
-    let host = authority.or(named).unwrap_or("");
+    let host = authority.or(host_header).unwrap_or("");
     match host.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => {
             without_brackets(host)
@@ -153,7 +153,7 @@ mod tests {
     fn plaintext_page_is_not_the_same_origin_as_a_tls_port() {
         let is_known = |origin| {
             let request = Request::builder().header("host", "c.example").header("origin", origin);
-            policy().knows_origin(request.headers_ref().unwrap(), true)
+            policy().is_trusted_origin(request.headers_ref().unwrap(), true)
         };
         assert!(is_known("https://c.example"));
         assert!(!is_known("http://c.example"));

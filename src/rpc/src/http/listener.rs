@@ -54,7 +54,7 @@ pub struct Options {
     pub keepalive_timeout: Duration,
     /// Until this deadline, a member that is about to start serving delays requests instead of
     /// rejecting them (`--wait-cluster-ready-timeout`).
-    pub waits_until: MonotonicTime,
+    pub ready_deadline: MonotonicTime,
     /// Whether `/metrics` includes process metrics.
     pub observes_process: bool,
     /// Tells `/metrics` how long the disk has been stalled.
@@ -179,7 +179,7 @@ impl HttpListener {
             tokio::select! {
                 biased;
                 _ = delay_ended => {}
-                () = self.clock.sleep_until(self.options.waits_until) => {}
+                () = self.clock.sleep_until(self.options.ready_deadline) => {}
             }
         }
 
@@ -266,7 +266,7 @@ impl HttpListener {
         // Boxing the other branches keeps the future small for gRPC requests.
         let response = match &self.role {
             Role::Clients(services, _) if is_call => {
-                match gzip::expanded(request, &permit, services.bytes_max) {
+                match gzip::with_decompression(request, &permit, services.bytes_max) {
                     Ok(request) => grpc::respond(services, request).await,
                     Err(rejection) => rejection.into_http(),
                 }
@@ -293,7 +293,7 @@ impl HttpListener {
                 Box::pin(plain::respond(&self.pages, self.role.port(), &request.map(drop))).await
             }
         };
-        counted(response, permit)
+        charged_response(response, permit)
     }
 
     /// Serves a request that may come from a browser: either a JSON request, if `json_api` is
@@ -361,7 +361,7 @@ impl HttpListener {
 }
 
 /// Charges a response's memory to `permit` until the client has read it.
-pub(crate) fn counted(response: Response<Body>, permit: Permit) -> Response<Body> {
+pub(crate) fn charged_response(response: Response<Body>, permit: Permit) -> Response<Body> {
     response.map(|body| Body::new(ResponseBody::new(body, permit)))
 }
 

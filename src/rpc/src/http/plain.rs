@@ -240,7 +240,7 @@ fn state_json(state: MemberState, name: &str) -> serde_json::Value {
 /// from the name and version, it exposes nothing beyond the metrics and `/debug/vars`.
 fn status(pages: &Pages) -> String {
     let view = pages.status.view();
-    let voters = pages.state.known().map(|known| known.voters()).unwrap_or_default();
+    let voters = pages.state.read_if_joined().map(|state| state.voters()).unwrap_or_default();
 
     let mut status = state_json(pages.lifecycle.member_state(), &pages.settings.name);
     for (name, id) in [
@@ -267,15 +267,15 @@ fn status(pages: &Pages) -> String {
 fn members(pages: &Pages) -> String {
     let state = pages.state.read();
     let members = state.members.iter().map(|member| {
-        let mut shown = serde_json::json!({ "id": member.id, "peerURLs": member.peer_urls });
+        let mut member_json = serde_json::json!({ "id": member.id, "peerURLs": member.peer_urls });
         if member.is_learner {
-            shown["isLearner"] = true.into();
+            member_json["isLearner"] = true.into();
         }
         if !member.name.is_empty() {
-            shown["name"] = member.name.clone().into();
-            shown["clientURLs"] = member.client_urls.clone().into();
+            member_json["name"] = member.name.clone().into();
+            member_json["clientURLs"] = member.client_urls.clone().into();
         }
-        shown
+        member_json
     });
     format!("{}\n", members.collect::<serde_json::Value>())
 }
@@ -357,7 +357,7 @@ fn observe(pages: &Pages) {
     metrics.id.with_label_values(&[&format!("{:x}", pages.settings.member_id)]).set(1);
     metrics.version.with_label_values(&[ETCD_VERSION]).set(1);
 
-    let pins = i64::try_from(pages.internals.removal.pins()).unwrap_or(i64::MAX);
+    let pins = i64::try_from(pages.internals.sweep_progress.pins()).unwrap_or(i64::MAX);
     metrics.mvcc_db_open_read_transactions.set(pins);
     pages.admission.observe(metrics);
     let limit = pages.settings.limits.memory_bytes;
@@ -383,9 +383,9 @@ fn observe_state(pages: &Pages) {
     metrics.auth_revision.set(i64::try_from(state.auth.revision()).unwrap_or(i64::MAX));
 
     metrics.known_peers.reset();
-    let me = format!("{:x}", pages.settings.member_id);
+    let own_id = format!("{:x}", pages.settings.member_id);
     for member in state.members.iter() {
-        metrics.known_peers.with_label_values(&[&me, &format!("{:x}", member.id)]).set(1);
+        metrics.known_peers.with_label_values(&[&own_id, &format!("{:x}", member.id)]).set(1);
     }
 
     metrics.alarms.reset();

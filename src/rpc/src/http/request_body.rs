@@ -1,6 +1,6 @@
 //! Reserves memory for each message of a gRPC request before tonic reads and decodes it.
 
-use crate::api::bounds::{COPIES, hold, too_long};
+use crate::api::bounds::{COPIES, reserve_for_request, too_long};
 use crate::api::framing::PartialMessage;
 use crate::api::table;
 use bytes::Bytes;
@@ -54,7 +54,7 @@ impl Request {
             let bytes = length * COPIES;
             if bytes > self.reserved_bytes {
                 self.reserved_bytes = bytes;
-                hold(&self.permit, bytes).await?;
+                reserve_for_request(&self.permit, bytes).await?;
             }
 
             // tonic would wait for the end of the body, which some clients never send. etcd

@@ -35,7 +35,7 @@ pub(crate) fn http1() -> http1::Builder {
         .max_buf_size(BUFFER_BYTES)
         // `curl` and browsers reuse a connection.
         .keep_alive(true)
-        // Treat a half-close as canceling the request (but see `OpenPage`).
+        // Treat a half-close as canceling the request (but see `HalfCloseGuard`).
         .half_close(false)
         .pipeline_flush(false)
         .auto_date_header(true);

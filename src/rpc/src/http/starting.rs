@@ -1,6 +1,6 @@
 //! Responds to probes while a member is loading its data, before the server has started.
 
-use crate::http::gateway::paths::behind_prefix;
+use crate::http::gateway::paths::strip_gateway_prefix;
 use crate::http::host_policy::HostPolicy;
 use crate::http::{plain, settings};
 use detcd_env::flight::FlightReader;
@@ -160,7 +160,7 @@ async fn respond(accepted: Accepted, page: &Page<'_>, policy: &HostPolicy, port:
         ready(match rejection {
             Some(rejection) => Ok(plain::misdirected(rejection)),
             // A JSON request. On error, hyper closes the connection without a response.
-            None if behind_prefix(request.uri().path()).is_some() => {
+            None if strip_gateway_prefix(request.uri().path()).is_some() => {
                 Err("not serving requests yet")
             }
             None => Ok(page(&request, port)),

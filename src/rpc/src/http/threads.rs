@@ -20,11 +20,11 @@ const DEFAULT_COUNT_MAX: usize = 16;
 const STACK_BYTES: usize = 8 << 20;
 
 /// A closure that starts serving a connection.
-type Begin = Box<dyn FnOnce() + Send>;
+type StartConnection = Box<dyn FnOnce() + Send>;
 
 /// The threads that serve connections.
 pub struct Threads {
-    connections: Vec<mpsc::UnboundedSender<Begin>>,
+    connections: Vec<mpsc::UnboundedSender<StartConnection>>,
     next: AtomicUsize,
 }
 
@@ -54,8 +54,8 @@ impl Threads {
 }
 
 /// Starts a thread with its own runtime, which runs submitted closures until the sender is dropped.
-fn start_thread(number: usize) -> io::Result<mpsc::UnboundedSender<Begin>> {
-    let (sender, mut inbox) = mpsc::unbounded_channel::<Begin>();
+fn start_thread(number: usize) -> io::Result<mpsc::UnboundedSender<StartConnection>> {
+    let (sender, mut inbox) = mpsc::unbounded_channel::<StartConnection>();
     let runtime = Builder::new_current_thread().enable_all().build()?;
 
     let thread = thread::Builder::new().name(format!("connections-{number}"));

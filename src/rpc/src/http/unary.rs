@@ -39,12 +39,12 @@ pub(crate) enum Remainder {
 }
 
 /// Whether a gRPC request to `path` is eligible for the fast path.
-pub(crate) fn is_fast(path: &[u8]) -> bool {
+pub(crate) fn is_fast_path(path: &[u8]) -> bool {
     let paths = [RangeRequest::PATH, PutRequest::PATH, TxnRequest::PATH, LeaseGrantRequest::PATH];
     paths.map(str::as_bytes).contains(&path)
 }
 
-/// Serves a request whose path [`is_fast`]. `from` holds the client's certificate and address.
+/// Serves a request whose path [`is_fast_path`]. `from` holds the client's certificate and address.
 pub(crate) async fn respond(
     services: &Services,
     from: &Extensions,

@@ -13,7 +13,7 @@
 //! that memory may never be freed.
 
 use super::client::{ClientId, Flow, Port};
-use super::ledger::{Charge, Ledger, Shared, Slot, SlotId, SlotKind};
+use super::ledger::{Charge, Ledger, SharedFlags, Slot, SlotId, SlotKind};
 use detcd_env::Threshold;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ use tokio::sync::oneshot;
 /// An RPC with at most this many bytes of data may fill the budget up to `Level::Short`.
 const SHORT_BYTES: Threshold = Threshold::new("budget/short-bytes", 64 << 10, 1 << 10);
 /// A client holds "far less" than another if the other holds this many times as much.
-const FAR_FACTOR: usize = 4;
+const IMBALANCE_FACTOR: usize = 4;
 /// How long a client may stall, or an RPC may wait for memory, before eviction starts.
 const EVICTION_DELAY_SECS: u32 = 3;
 /// The maximum number of entries in `Budget::limited`.
@@ -58,17 +58,17 @@ pub(super) enum Wakeup {
 
 /// The sort key for waiting RPCs: smallest reservation first, then oldest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct WaitOrder {
     is_unauthenticated: bool,
     bytes: usize,
     number: u64,
 }
 
-impl Place {
+impl WaitOrder {
     /// Returns `None` if the slot is not waiting.
-    fn of(slot: &Slot) -> Option<Place> {
+    fn of(slot: &Slot) -> Option<WaitOrder> {
         let is_unauthenticated = slot.flow.client.is_unauthenticated();
-        Some(Place { is_unauthenticated, bytes: slot.awaited_bytes?, number: slot.number })
+        Some(WaitOrder { is_unauthenticated, bytes: slot.awaited_bytes?, number: slot.number })
     }
 }
 
@@ -89,11 +89,11 @@ pub(super) struct Budget {
     pub(super) bytes: usize,
     /// The minimum allowance for unauthenticated clients, sized so that the largest request fits.
     unauthenticated_bytes_min: usize,
-    waiting: BTreeMap<Place, Waiter>,
+    waiting: BTreeMap<WaitOrder, Waiter>,
     /// The RPC that may fill the budget up to `Level::Overcommit`, until its data shrinks.
     overcommit: Option<SlotId>,
     /// Whether a reservation has exceeded its level since the last tick.
-    was_scarce: bool,
+    was_under_pressure: bool,
     /// The number of times each `Action` has been taken since startup.
     pub(super) actions: [u64; 3],
     /// The number of times each action has been taken against each client since the last tick.
@@ -118,7 +118,7 @@ impl Budget {
         flow: Flow,
         kind: SlotKind,
         bytes: usize,
-        shared: Arc<Shared>,
+        shared: Arc<SharedFlags>,
     ) -> SlotId {
         self.enforce_bounds();
         self.ledger.open(flow, kind, bytes, shared)
@@ -196,7 +196,7 @@ impl Budget {
     /// Whether memory pressure is transient: `more` bytes would fit below `Level::Normal` once
     /// in-flight RPCs have freed their requests and responses.
     pub(super) fn is_pressure_transient(&self, more: usize) -> bool {
-        self.excess(more, Level::Normal) <= self.ledger.totals.identified.of(Charge::Data)
+        self.excess_bytes(more, Level::Normal) <= self.ledger.totals.identified.of(Charge::Data)
     }
 
     /// Tries to grow an RPC's `Charge::Data` reservation to at least `bytes` without waiting.
@@ -253,7 +253,7 @@ impl Budget {
         let slot = self.ledger.slot_mut(id);
         slot.awaited_bytes = Some(bytes);
         slot.stalled_secs = 0;
-        let place = Place::of(slot).expect("slot was just marked as waiting");
+        let place = WaitOrder::of(slot).expect("slot was just marked as waiting");
         let (wakeup, woken) = oneshot::channel();
         self.waiting.insert(place, Waiter { slot: id, waited_secs: 0, wakeup });
         self.serve_waiters();
@@ -290,9 +290,9 @@ impl Budget {
         if let Some(excess) = self.ledger.connections[port as usize].checked_sub(limit) {
             // Eviction has to sort all slots, so amortize its cost by freeing an extra 1/32 of the
             // limit.
-            let wanted = excess + 1 + limit / 32;
+            let target_bytes = excess + 1 + limit / 32;
             let spared_per_client = 0;
-            self.evict_largest(wanted, spared_per_client, |slot| {
+            self.evict_largest(target_bytes, spared_per_client, |slot| {
                 let is_on_port = slot.kind == SlotKind::Connection(port);
                 // Measure slots in connections rather than bytes. Returning 0 exempts a slot from
                 // eviction.
@@ -309,8 +309,8 @@ impl Budget {
             return true;
         }
 
-        let spared = FAR_FACTOR * (self.ledger.held(flow).of(Charge::Connections) + 1);
-        let evicted = self.evict_largest(1, spared, |slot| {
+        let exempt_max = IMBALANCE_FACTOR * (self.ledger.held(flow).of(Charge::Connections) + 1);
+        let evicted = self.evict_largest(1, exempt_max, |slot| {
             if slot.flow.client.is_identified() { slot.held.of(Charge::Connections) } else { 0 }
         });
         evicted > 0
@@ -321,10 +321,10 @@ impl Budget {
         self.ledger.used_bytes() + more <= self.bytes_at(level)
     }
 
-    /// Whether `flow`, even with `more` bytes, holds at most `1 / FAR_FACTOR` of what the largest
-    /// client holds.
+    /// Whether `flow`, even with `more` bytes, holds at most `1 / IMBALANCE_FACTOR` of what the
+    /// largest client holds.
     fn is_small(&self, flow: &Flow, more: usize) -> bool {
-        self.ledger.held(flow).bytes() + more <= self.ledger.largest_bytes / FAR_FACTOR
+        self.ledger.held(flow).bytes() + more <= self.ledger.largest_bytes / IMBALANCE_FACTOR
     }
 }
 
@@ -348,7 +348,7 @@ impl Budget {
         // Serve identified clients first, then unauthenticated ones. In each group, stop at the
         // first RPC that does not fit.
         for is_unauthenticated in [false, true] {
-            let first = Place { is_unauthenticated, bytes: 0, number: 0 };
+            let first = WaitOrder { is_unauthenticated, bytes: 0, number: 0 };
             while let Some((_, waiter)) = self.waiting.range(first..).next() {
                 if !self.serve(waiter.slot) {
                     break;
@@ -373,10 +373,10 @@ impl Budget {
         let candidates = self.waiting.iter().filter(|(place, waiter)| {
             !place.is_unauthenticated && waiter.waited_secs >= waited_secs
         });
-        let (_, neediest) = candidates.min_by_key(|(place, waiter)| {
+        let (_, smallest) = candidates.min_by_key(|(place, waiter)| {
             (self.ledger.held(&self.ledger.slot(waiter.slot).flow).bytes(), place.number)
         })?;
-        Some(neediest.slot)
+        Some(smallest.slot)
     }
 
     /// The number of additional bytes that an RPC is waiting for.
@@ -388,7 +388,7 @@ impl Budget {
     /// Removes an RPC from the wait queue and wakes it. Does nothing if it is not waiting.
     fn end_wait(&mut self, id: SlotId, wakeup: Wakeup) {
         let slot = self.ledger.slot_mut(id);
-        let Some(place) = Place::of(slot) else { return };
+        let Some(place) = WaitOrder::of(slot) else { return };
         slot.awaited_bytes = None;
 
         let waiter = self.waiting.remove(&place).expect("waiting slot should be queued");
@@ -408,7 +408,7 @@ impl Budget {
     /// Must be called once a second. Makes room if memory has been scarce.
     pub(super) fn tick(&mut self) {
         debug_assert_eq!(
-            self.ledger.slots().filter_map(|(_, slot)| Place::of(slot)).count(),
+            self.ledger.slots().filter_map(|(_, slot)| WaitOrder::of(slot)).count(),
             self.waiting.len(),
             "the queue must have exactly the waiting slots"
         );
@@ -436,7 +436,7 @@ impl Budget {
     /// Records that an identified client lacks memory, and evicts unauthenticated clients down to a
     /// quarter of the budget.
     fn begin_pressure(&mut self) {
-        self.was_scarce = true;
+        self.was_under_pressure = true;
         self.trim_unauthenticated(self.bytes / 4);
     }
 
@@ -449,8 +449,8 @@ impl Budget {
 
         self.begin_pressure();
         // Evict stalled clients first, and others only if that frees too little.
-        self.evict_largest(self.excess(0, Level::Short), 0, stalled_bytes);
-        self.evict_largest(self.excess(0, Level::Short), 0, |slot| slot.held.bytes());
+        self.evict_largest(self.excess_bytes(0, Level::Short), 0, stalled_bytes);
+        self.evict_largest(self.excess_bytes(0, Level::Short), 0, |slot| slot.held.bytes());
     }
 
     /// Evicts unauthenticated clients if together they hold more than `bound` bytes.
@@ -478,18 +478,18 @@ impl Budget {
             // The first RPC on each connection counts as unauthenticated, so it must not evict
             // other clients' RPCs. However, a client that has stopped reading from its socket must
             // not be able to lock out all new clients.
-            let wanted = self.excess(self.bytes / 10, Level::Normal);
-            self.evict_largest(wanted, 0, |slot| {
+            let target_bytes = self.excess_bytes(self.bytes / 10, Level::Normal);
+            self.evict_largest(target_bytes, 0, |slot| {
                 if slot.held.of(Charge::Unsent) > 0 { stalled_bytes(slot) } else { 0 }
             });
         }
 
         let identified = self.waiting.keys().filter(|place| !place.is_unauthenticated);
         let awaited: usize = identified.map(|place| place.bytes).sum();
-        if std::mem::take(&mut self.was_scarce) || awaited > 0 {
+        if std::mem::take(&mut self.was_under_pressure) || awaited > 0 {
             // Free an extra tenth of the budget for rejected RPCs, which will be retried.
-            let wanted = self.excess(awaited + self.bytes / 10, Level::Normal);
-            self.evict_largest(wanted, 0, stalled_bytes);
+            let target_bytes = self.excess_bytes(awaited + self.bytes / 10, Level::Normal);
+            self.evict_largest(target_bytes, 0, stalled_bytes);
         }
     }
 
@@ -499,10 +499,10 @@ impl Budget {
     fn evict_largest_for(&mut self, id: SlotId) {
         let flow = self.ledger.slot(id).flow.clone();
         let more = self.missing_bytes(id);
-        let spared = 2 * (self.ledger.held(&flow).bytes() + more);
+        let exempt_max = 2 * (self.ledger.held(&flow).bytes() + more);
 
         self.overcommit = Some(id);
-        self.evict_largest(self.excess(more, Level::Overcommit), spared, |slot| {
+        self.evict_largest(self.excess_bytes(more, Level::Overcommit), exempt_max, |slot| {
             if slot.flow.client == flow.client { 0 } else { slot.held.bytes() }
         });
     }
@@ -522,7 +522,7 @@ impl Budget {
             .filter(|(_, slot)| slot.flow.client.is_limited() && slot.awaited_bytes.is_none());
         let running_bytes: usize = running.map(|(_, slot)| slot.held.of(Charge::Data)).sum();
         for id in overdue {
-            if self.excess(self.missing_bytes(id), Level::Overcommit) > running_bytes {
+            if self.excess_bytes(self.missing_bytes(id), Level::Overcommit) > running_bytes {
                 let client = self.ledger.slot(id).flow.client.clone();
                 self.record(&client, Action::Rejected);
                 self.end_wait(id, Wakeup::Rejected);
@@ -532,23 +532,23 @@ impl Budget {
     }
 
     /// The bytes that must be evicted so that `more` fit below a level.
-    fn excess(&self, more: usize, level: Level) -> usize {
+    fn excess_bytes(&self, more: usize, level: Level) -> usize {
         (self.ledger.live_bytes() + more).saturating_sub(self.bytes_at(level))
     }
 
-    /// Evicts slots until `wanted` is freed, and returns the amount freed. `amount` measures a slot
-    /// in bytes or connections, and returns 0 to exempt it.
+    /// Evicts slots until `target_bytes` is freed, and returns the amount freed. `amount` measures
+    /// a slot in bytes or connections, and returns 0 to exempt it.
     ///
-    /// Each victim comes from the currently largest flow. Flows that hold no more than `spared` are
-    /// exempt. Unauthenticated clients lose their oldest slot first, and other clients their
+    /// Each victim comes from the currently largest flow. Flows that hold no more than `exempt_max`
+    /// are exempt. Unauthenticated clients lose their oldest slot first, and other clients their
     /// largest.
     fn evict_largest(
         &mut self,
-        wanted: usize,
-        spared: usize,
+        target_bytes: usize,
+        exempt_max: usize,
         amount: impl Fn(&Slot) -> usize,
     ) -> usize {
-        if wanted == 0 {
+        if target_bytes == 0 {
             return 0;
         }
 
@@ -568,7 +568,7 @@ impl Budget {
         for (id, slot) in slots {
             let sum = sums.entry(&slot.flow).or_default();
             *sum += amount(slot);
-            if *sum > spared {
+            if *sum > exempt_max {
                 victims.push((Reverse(*sum), slot.number, id));
             }
         }
@@ -576,7 +576,7 @@ impl Budget {
 
         let mut freed = 0;
         for (_, _, id) in victims {
-            if freed >= wanted {
+            if freed >= target_bytes {
                 break;
             }
             freed += amount(self.ledger.slot(id));

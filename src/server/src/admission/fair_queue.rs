@@ -132,7 +132,7 @@ impl FairQueue {
 
     /// Queues work. Returns its ticket for `leave` and, if it must wait, a receiver that completes
     /// when it may begin.
-    pub(super) fn enter(
+    pub(super) fn enqueue(
         &mut self,
         flow: Flow,
         cost: usize,

@@ -28,9 +28,9 @@ pub enum Charge {
 
 /// An amount of each `Charge`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Held([usize; 6]);
+pub(super) struct Charges([usize; 6]);
 
-impl Held {
+impl Charges {
     pub(super) fn of(&self, charge: Charge) -> usize {
         self.0[charge as usize]
     }
@@ -46,7 +46,7 @@ impl Held {
     }
 
     /// Updates this sum after one of its terms has changed from `before` to `after`.
-    fn exchange(&mut self, before: Held, after: Held) {
+    fn replace(&mut self, before: Charges, after: Charges) {
         for (charge, sum) in self.0.iter_mut().enumerate() {
             *sum = *sum - before.0[charge] + after.0[charge];
         }
@@ -55,7 +55,7 @@ impl Held {
 
 /// Flags that a connection's or RPC's task can access without the admission lock.
 #[derive(Default)]
-pub(super) struct Shared {
+pub(super) struct SharedFlags {
     pub(super) is_evicted: AtomicBool,
     pub(super) task: AtomicWaker,
     /// The server is waiting for the client to finish sending a request or to read a response.
@@ -76,8 +76,8 @@ pub(super) enum SlotKind {
 pub(super) struct Slot {
     pub(super) kind: SlotKind,
     pub(super) flow: Flow,
-    pub(super) held: Held,
-    pub(super) shared: Arc<Shared>,
+    pub(super) held: Charges,
+    pub(super) shared: Arc<SharedFlags>,
     /// Older slots have lower numbers.
     pub(super) number: u64,
     /// The number of seconds the server has waited for the client without progress.
@@ -89,7 +89,7 @@ pub(super) struct Slot {
 /// The total usage of one `Flow`. An account exists as long as the flow has connections or RPCs.
 #[derive(Default)]
 pub(super) struct Account {
-    pub(super) held: Held,
+    pub(super) held: Charges,
     /// The number of RPCs started since the last tick.
     pub(super) calls: u64,
     slots: usize,
@@ -98,9 +98,9 @@ pub(super) struct Account {
 /// Total usage by client class. Peers are neither limited nor included.
 #[derive(Default)]
 pub(super) struct Totals {
-    pub(super) identified: Held,
-    pub(super) unauthenticated: Held,
-    pub(super) evicted: Held,
+    pub(super) identified: Charges,
+    pub(super) unauthenticated: Charges,
+    pub(super) evicted: Charges,
 }
 
 /// All slots and their totals.
@@ -130,8 +130,8 @@ impl Ledger {
         self.slots.iter().enumerate().filter_map(|(id, slot)| Some((id, slot.as_ref()?)))
     }
 
-    pub(super) fn held(&self, flow: &Flow) -> Held {
-        self.accounts.get(flow).map_or(Held::default(), |account| account.held)
+    pub(super) fn held(&self, flow: &Flow) -> Charges {
+        self.accounts.get(flow).map_or(Charges::default(), |account| account.held)
     }
 
     /// The bytes held by all clients, excluding those about to be freed.
@@ -150,9 +150,9 @@ impl Ledger {
         flow: Flow,
         kind: SlotKind,
         bytes: usize,
-        shared: Arc<Shared>,
+        shared: Arc<SharedFlags>,
     ) -> SlotId {
-        let mut held = Held::default();
+        let mut held = Charges::default();
         held.0[Charge::Fixed as usize] = bytes;
         if kind == SlotKind::Connection(Port::Clients) {
             held.0[Charge::Connections as usize] = 1;
@@ -220,7 +220,7 @@ impl Ledger {
 
     fn add_to_account(&mut self, id: SlotId) {
         let Slot { kind, held, .. } = *self.slot(id);
-        let account = self.update_sums(id, Held::default(), held);
+        let account = self.update_sums(id, Charges::default(), held);
         account.slots += 1;
         account.calls += u64::from(kind == SlotKind::Call);
 
@@ -230,7 +230,7 @@ impl Ledger {
     }
 
     fn remove_from_account(&mut self, id: SlotId) {
-        let account = self.update_sums(id, self.slot(id).held, Held::default());
+        let account = self.update_sums(id, self.slot(id).held, Charges::default());
         account.slots -= 1;
         if account.slots == 0 {
             let flow = self.slot(id).flow.clone();
@@ -254,20 +254,20 @@ impl Ledger {
 
     /// Updates the totals and the slot's account after the slot's holdings have changed from
     /// `before` to `after`. Returns the account.
-    fn update_sums(&mut self, id: SlotId, before: Held, after: Held) -> &mut Account {
+    fn update_sums(&mut self, id: SlotId, before: Charges, after: Charges) -> &mut Account {
         let flow = self.slot(id).flow.clone();
         match flow.client {
             ClientId::Member => {}
-            ClientId::Evicted => self.totals.evicted.exchange(before, after),
-            ClientId::Unauthenticated(_) => self.totals.unauthenticated.exchange(before, after),
+            ClientId::Evicted => self.totals.evicted.replace(before, after),
+            ClientId::Unauthenticated(_) => self.totals.unauthenticated.replace(before, after),
             ClientId::Address(_) | ClientId::Certificate(_) | ClientId::User(_) => {
-                self.totals.identified.exchange(before, after);
+                self.totals.identified.replace(before, after);
             }
         }
 
         let is_limited = flow.client.is_limited();
         let account = self.accounts.entry(flow).or_default();
-        account.held.exchange(before, after);
+        account.held.replace(before, after);
         if is_limited {
             self.largest_bytes = self.largest_bytes.max(account.held.bytes());
         }

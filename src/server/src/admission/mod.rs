@@ -43,7 +43,7 @@ const CALL_BYTES_MAX: usize = u32::MAX as usize;
 /// The maximum number of clients in the per-client byte and RPC metrics.
 const SHOWN_CLIENTS: usize = 5;
 /// How long a client stays in the metrics after being limited.
-const SHOWN_TIME: Duration = Duration::from_secs(60);
+const METRICS_RETENTION: Duration = Duration::from_secs(60);
 /// The minimum interval between log lines about the same action.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The metric label for each `Action`.
@@ -66,12 +66,12 @@ struct AdmissionState {
     /// The clients with the most RPCs in the last second, and their RPC counts.
     busiest: Vec<(ClientId, u64)>,
     /// The recently limited clients that appear in the metrics.
-    limited: Vec<Limited>,
+    limited: Vec<LimitCount>,
 }
 
 /// The number of times a client was delayed, rejected or evicted within one second.
 #[derive(Clone)]
-struct Limited {
+struct LimitCount {
     client: ClientId,
     action: Action,
     count: u64,
@@ -96,27 +96,27 @@ impl Admission {
 
     /// The total bytes held by clients.
     pub fn held_bytes(&self) -> usize {
-        self.with(|state| state.budget.ledger.live_bytes())
+        self.with_state(|state| state.budget.ledger.live_bytes())
     }
 
     /// The memory budget for all clients, in bytes.
     pub fn budget_bytes(&self) -> usize {
-        self.with(|state| state.budget.bytes)
+        self.with_state(|state| state.budget.bytes)
     }
 
     /// The memory limit for a single RPC, in bytes.
     pub(crate) fn call_bytes_max(&self) -> usize {
-        self.with(|state| state.call_bytes_max())
+        self.with_state(|state| state.call_bytes_max())
     }
 
     /// Whether RPCs are waiting for memory while buffers use over a quarter of the budget.
     pub(crate) fn is_backed_up(&self) -> bool {
-        self.with(|state| state.budget.is_backed_up())
+        self.with_state(|state| state.budget.is_backed_up())
     }
 
     /// Resizes the client budget to the memory left over by a store of this size.
     pub(crate) fn set_store_bytes(&self, store_bytes: usize) {
-        self.with(|state| state.budget.bytes = self.limit.budget_bytes(store_bytes));
+        self.with_state(|state| state.budget.bytes = self.limit.budget_bytes(store_bytes));
     }
 
     /// The error details for an RPC that exceeds the per-RPC memory limit.
@@ -124,9 +124,9 @@ impl Admission {
         Shortfall::new(needed_bytes, state.call_bytes_max(), self.limit.0)
     }
 
-    /// Whether a port has `most` connections or more.
-    pub fn is_full(&self, port: Port, most: usize) -> bool {
-        self.with(|state| state.budget.ledger.connections[port as usize] >= most)
+    /// Whether a port has `connections_max` connections or more.
+    pub fn is_full(&self, port: Port, connections_max: usize) -> bool {
+        self.with_state(|state| state.budget.ledger.connections[port as usize] >= connections_max)
     }
 
     /// Makes room for waiting RPCs and logs limited clients. Runs until the server stops.
@@ -135,7 +135,8 @@ impl Admission {
         loop {
             self.clock.sleep(SECOND).await;
             let now = self.clock.now();
-            for Limited { client, action, count, .. } in self.with(|state| state.tick(now)) {
+            for LimitCount { client, action, count, .. } in self.with_state(|state| state.tick(now))
+            {
                 // Delays are normal under load, so they are not logged.
                 if action != Action::Delayed
                     && let Some(suppressed) = logged[action as usize].allows(now)
@@ -156,13 +157,13 @@ impl Admission {
         metrics.client_requests.reset();
         metrics.client_limited.reset();
 
-        self.with(|state| {
+        self.with_state(|state| {
             state.observe_totals(metrics);
             state.observe_clients(metrics);
         });
     }
 
-    fn with<T>(&self, work: impl FnOnce(&mut AdmissionState) -> T) -> T {
+    fn with_state<T>(&self, work: impl FnOnce(&mut AdmissionState) -> T) -> T {
         let mut state = self.state.lock();
         work(&mut state)
     }
@@ -214,7 +215,7 @@ impl AdmissionState {
 
     /// Must be called once per second. Returns the clients limited since the last tick, ordered by
     /// descending severity and then frequency.
-    fn tick(&mut self, now: MonotonicTime) -> Vec<Limited> {
+    fn tick(&mut self, now: MonotonicTime) -> Vec<LimitCount> {
         self.budget.tick();
         self.due.retain(|_, due| *due > now);
 
@@ -224,7 +225,7 @@ impl AdmissionState {
 
         let mut newly_limited = Vec::new();
         for ((client, action), count) in std::mem::take(&mut self.budget.limited) {
-            newly_limited.push(Limited { client, action, count, at: now });
+            newly_limited.push(LimitCount { client, action, count, at: now });
         }
         newly_limited.sort_by_key(|new| Reverse((new.action, new.count)));
 
@@ -234,7 +235,7 @@ impl AdmissionState {
             let is_repeated = newly_limited
                 .iter()
                 .any(|new| new.client == old.client && new.action == old.action);
-            now - old.at < SHOWN_TIME && !is_repeated
+            now - old.at < METRICS_RETENTION && !is_repeated
         });
         self.limited.splice(..0, newly_limited.iter().cloned());
         self.limited.sort_by_key(|limited| Reverse(limited.action));
@@ -279,7 +280,7 @@ impl AdmissionState {
             metrics.client_requests.with_label_values(&[client.to_string()]).set(to_gauge(*calls));
         }
 
-        for Limited { client, action, .. } in &self.limited {
+        for LimitCount { client, action, .. } in &self.limited {
             let labels = [&client.to_string(), ACTIONS[*action as usize]];
             metrics.client_limited.with_label_values(&labels).set(1);
         }

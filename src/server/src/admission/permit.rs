@@ -5,7 +5,7 @@ use super::budget::{Action, Level, Wakeup};
 use super::charges::{self, CONNECTION_BYTES};
 use super::client::{ClientId, Flow, Kind, Port};
 use super::fair_queue::{Ticket, WorkKind};
-use super::ledger::{Charge, Shared, SlotId, SlotKind};
+use super::ledger::{Charge, SharedFlags, SlotId, SlotKind};
 use super::{Admission, AdmissionState};
 use detcd_env::Threshold;
 use detcd_proto::{Error, Result, over_limit, to_status};
@@ -23,7 +23,7 @@ use tonic::Status;
 pub const FREE_BYTES: Threshold = Threshold::new("permit/free-bytes", 8 << 10, 16);
 /// The number of connections on the client port that identified clients can't take, so that a new
 /// client can always connect and authenticate.
-const NEWCOMERS: usize = 16;
+const RESERVED_CONNECTIONS: usize = 16;
 
 /// Lets a connection or RPC reserve memory and queue for expensive work. The default permit is
 /// unlimited, and is used for the member's internal requests.
@@ -33,7 +33,7 @@ pub struct Permit(Option<Arc<Inner>>);
 struct Inner {
     admission: Arc<Admission>,
     slot: SlotId,
-    shared: Arc<Shared>,
+    shared: Arc<SharedFlags>,
     role: Role,
 }
 
@@ -48,7 +48,7 @@ struct Call {
     /// The initial client and `Charge::Fixed`.
     first_client: ClientId,
     first_bytes: usize,
-    /// The `Charge::Fixed` that `keep` has added, for example for watchers.
+    /// The `Charge::Fixed` that `retain_bytes` has added, for example for watchers.
     kept_bytes: AtomicUsize,
     /// The part of `kept_bytes` used by the request buffer, which never shrinks.
     request_buffer_bytes: AtomicUsize,
@@ -56,7 +56,7 @@ struct Call {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.admission.with(|state| state.budget.close(self.slot));
+        self.admission.with_state(|state| state.budget.close(self.slot));
     }
 }
 
@@ -83,8 +83,8 @@ impl Permit {
         from: Option<IpAddr>,
         port_limit: usize,
     ) -> Option<Permit> {
-        let shared = Arc::<Shared>::default();
-        let slot = admission.with(|AdmissionState { budget, .. }| {
+        let shared = Arc::<SharedFlags>::default();
+        let slot = admission.with_state(|AdmissionState { budget, .. }| {
             if !budget.make_room_on_port(port, port_limit) {
                 return None;
             }
@@ -105,15 +105,16 @@ impl Permit {
         let Some(connection) = &self.0 else { return Some(Permit(None)) };
         let shared = if is_only { connection.shared.clone() } else { Arc::default() };
 
-        let (client, slot) = connection.admission.with(|AdmissionState { budget, .. }| {
-            let client = budget.ledger.slot(connection.slot).flow.client.clone();
-            let flow = Flow::of_call(client.clone(), kind);
-            if !budget.admits(&flow, bytes, level_of(kind)) {
-                budget.record(&client, Action::Rejected);
-                return None;
-            }
-            Some((client, budget.open(flow, SlotKind::Call, bytes, shared.clone())))
-        })?;
+        let (client, slot) =
+            connection.admission.with_state(|AdmissionState { budget, .. }| {
+                let client = budget.ledger.slot(connection.slot).flow.client.clone();
+                let flow = Flow::of_call(client.clone(), kind);
+                if !budget.admits(&flow, bytes, level_of(kind)) {
+                    budget.record(&client, Action::Rejected);
+                    return None;
+                }
+                Some((client, budget.open(flow, SlotKind::Call, bytes, shared.clone())))
+            })?;
 
         let role = Role::Call(Call {
             connection: connection.clone(),
@@ -135,12 +136,14 @@ impl Permit {
         let Some(inner) = &self.0 else { return };
         match &inner.role {
             Role::Connection { port_limit, .. } => {
-                let limit = port_limit - NEWCOMERS.min(port_limit / 4);
-                self.with(|state, slot| state.assign_connection(slot, Flow::of(client), limit));
+                let limit = port_limit - RESERVED_CONNECTIONS.min(port_limit / 4);
+                self.with_state(|state, slot| {
+                    state.assign_connection(slot, Flow::of(client), limit)
+                });
             }
             Role::Call(call) => {
                 // `identify` is never called for peer RPCs, so reassign them here.
-                self.with(|state, slot| {
+                self.with_state(|state, slot| {
                     if client == ClientId::Member && state.client(slot).is_unauthenticated() {
                         state.budget.transfer(slot, Flow::of(ClientId::Member));
                     }
@@ -193,7 +196,7 @@ impl Permit {
         // memory for its request.
         let is_admitted = !has_changed || self.data_bytes() > 0;
         let flow = Flow::of_call(client, call.kind);
-        inner.admission.with(|state| {
+        inner.admission.with_state(|state| {
             let is_evicted = state.is_evicted(inner.slot) || state.is_evicted(call.connection.slot);
             if is_evicted || (!is_admitted && !state.budget.admits(&flow, 0, level_of(call.kind))) {
                 state.budget.record(&flow.client, Action::Rejected);
@@ -236,8 +239,8 @@ impl Permit {
     }
 
     /// Runs `work` under the lock. Returns `None` for the default permit.
-    fn with<T>(&self, work: impl FnOnce(&mut AdmissionState, SlotId) -> T) -> Option<T> {
-        self.0.as_ref().map(|inner| inner.admission.with(|state| work(state, inner.slot)))
+    fn with_state<T>(&self, work: impl FnOnce(&mut AdmissionState, SlotId) -> T) -> Option<T> {
+        self.0.as_ref().map(|inner| inner.admission.with_state(|state| work(state, inner.slot)))
     }
 }
 
@@ -273,12 +276,12 @@ impl Permit {
     /// Records resources that this RPC or connection is already using. This never fails, but it
     /// evicts RPCs or connections if the budget is exceeded.
     pub fn set(&self, charge: Charge, amount: usize) {
-        self.with(|state, slot| state.budget.set(slot, charge, amount));
+        self.with_state(|state, slot| state.budget.set(slot, charge, amount));
     }
 
     /// Whether this connection should stop reading its socket because memory is scarce.
     pub fn should_throttle(&self) -> bool {
-        self.with(|state, slot| state.budget.should_throttle(slot)).unwrap_or(false)
+        self.with_state(|state, slot| state.budget.should_throttle(slot)).unwrap_or(false)
     }
 }
 
@@ -304,7 +307,7 @@ impl Permit {
             return true;
         }
 
-        inner.admission.with(|state| {
+        inner.admission.with_state(|state| {
             bytes <= state.call_bytes_max()
                 && inner.admission.is_within_bytes(state, inner.slot)
                 && state.budget.try_reserve(inner.slot, bytes)
@@ -322,8 +325,8 @@ impl Permit {
             return Ok(());
         }
 
-        if !inner.admission.with(|state| inner.admission.is_within_bytes(state, inner.slot)) {
-            return inner.admission.with(|state| state.reject(inner.slot));
+        if !inner.admission.with_state(|state| inner.admission.is_within_bytes(state, inner.slot)) {
+            return inner.admission.with_state(|state| state.reject(inner.slot));
         }
         self.wait_for(bytes).await
     }
@@ -337,7 +340,7 @@ impl Permit {
     pub async fn wait_for(&self, bytes: usize) -> Result<()> {
         let Some(inner) = &self.0 else { return Ok(()) };
         while !self.has_reserved(bytes) {
-            let wakeup = inner.admission.with(|state| {
+            let wakeup = inner.admission.with_state(|state| {
                 if bytes > state.call_bytes_max() {
                     let _counted = state.reject(inner.slot);
                     return Err(Error::ResponseTooLarge(inner.admission.shortfall(state, bytes)));
@@ -374,11 +377,14 @@ impl Permit {
         bytes <= FREE_BYTES.get() || bytes <= self.data_bytes()
     }
 
-    /// Builds a response with `make`, which also returns its size, and reserves memory for it. If
+    /// Builds a response with `build`, which also returns its size, and reserves memory for it. If
     /// that requires waiting, the response is dropped and rebuilt afterward.
-    pub(crate) async fn make<T>(&self, make: impl Fn() -> Result<(T, ResponseSize)>) -> Result<T> {
+    pub(crate) async fn build_response<T>(
+        &self,
+        build: impl Fn() -> Result<(T, ResponseSize)>,
+    ) -> Result<T> {
         loop {
-            let (response, size) = make()?;
+            let (response, size) = build()?;
             let bytes = self.response_bytes(size);
             if self.try_reserve(bytes) {
                 return Ok(response);
@@ -397,14 +403,14 @@ impl Permit {
     ///
     /// # Errors
     /// Returns `OverLimit` if there is not enough memory.
-    pub fn keep(&self, bytes: usize) -> Result<()> {
+    pub fn retain_bytes(&self, bytes: usize) -> Result<()> {
         let Some(call) = self.as_call() else { return Ok(()) };
         let before = call.kept_bytes.load(Ordering::Relaxed);
         if bytes <= FREE_BYTES.get() || bytes <= before {
             return Ok(());
         }
 
-        let kept = self.with(|state, slot| {
+        let kept = self.with_state(|state, slot| {
             let flow = state.budget.ledger.slot(slot).flow.clone();
             let more = bytes - before;
 
@@ -425,13 +431,13 @@ impl Permit {
         kept.unwrap_or(Ok(()))
     }
 
-    /// Like `keep`, but for the request buffer, which never shrinks and so is not released by
-    /// `keep_only`.
+    /// Like `retain_bytes`, but for the request buffer, which never shrinks and so is not released
+    /// by `release_retained_above`.
     ///
     /// # Errors
     /// Returns `OverLimit` if there is not enough memory.
-    pub fn keep_request(&self, bytes: usize) -> Result<()> {
-        self.keep(bytes)?;
+    pub fn retain_request_bytes(&self, bytes: usize) -> Result<()> {
+        self.retain_bytes(bytes)?;
         if let Some(call) = self.as_call() {
             call.request_buffer_bytes.fetch_max(bytes, Ordering::Relaxed);
         }
@@ -439,7 +445,7 @@ impl Permit {
     }
 
     /// Releases retained memory in excess of `bytes`.
-    pub fn keep_only(&self, bytes: usize) {
+    pub fn release_retained_above(&self, bytes: usize) {
         let Some(call) = self.as_call() else { return };
         let bytes = bytes.max(call.request_buffer_bytes.load(Ordering::Relaxed));
         if call.kept_bytes.fetch_min(bytes, Ordering::Relaxed) > bytes {
@@ -457,7 +463,7 @@ impl Permit {
             return Ok(());
         }
 
-        inner.admission.with(|state| {
+        inner.admission.with_state(|state| {
             let ledger = &state.budget.ledger;
             let flow = &ledger.slot(inner.slot).flow;
             let watchers = ledger.held(flow).of(Charge::Watchers) as u64;
@@ -476,14 +482,14 @@ impl Permit {
     /// may begin when `QueueSlot::ready` completes.
     pub fn queue(&self, work: WorkKind, cost: usize) -> QueueSlot {
         let mut queue_slot = QueueSlot { permit: self.clone(), work, ticket: None, woken: None };
-        self.with(|state, slot| {
+        self.with_state(|state, slot| {
             let flow = state.budget.ledger.slot(slot).flow.clone();
             // Only clients are limited. Work for a peer starts immediately.
             if flow.client == ClientId::Member {
                 return;
             }
 
-            let (ticket, pending_start) = state.queues[work as usize].enter(flow.clone(), cost);
+            let (ticket, pending_start) = state.queues[work as usize].enqueue(flow.clone(), cost);
             // Count a wait as a delay in the metrics, except in the queues that busy clients enter
             // routinely to share the CPU.
             let is_routine = matches!(
@@ -595,6 +601,6 @@ impl QueueSlot {
 impl Drop for QueueSlot {
     fn drop(&mut self) {
         let Some(ticket) = &self.ticket else { return };
-        self.permit.with(|state, _| state.queues[self.work as usize].leave(ticket));
+        self.permit.with_state(|state, _| state.queues[self.work as usize].leave(ticket));
     }
 }

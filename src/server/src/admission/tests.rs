@@ -14,7 +14,7 @@ fn admission(users: &str) -> Arc<Admission> {
     let users = UserLimits::parse(users).unwrap();
     let limits = Limits { users, ..Limits::default() };
     let admission = Admission::new(&limits, Arc::new(ManualClock::new()));
-    admission.with(|state| state.budget.bytes = BUDGET);
+    admission.with_state(|state| state.budget.bytes = BUDGET);
     admission
 }
 
@@ -47,7 +47,7 @@ fn is_evicted(permit: &Permit) -> bool {
 }
 
 fn advance_secs(admission: &Admission, secs: usize) {
-    (0..secs).for_each(|_| drop(admission.with(|state| state.tick(MonotonicTime::ZERO))));
+    (0..secs).for_each(|_| drop(admission.with_state(|state| state.tick(MonotonicTime::ZERO))));
 }
 
 /// Opens a long-lived stream that uses `bytes` of memory.
@@ -68,7 +68,7 @@ fn no_client_is_limited_while_memory_is_plentiful() {
         // Although all clients stall, none is delayed, rejected or evicted.
         streams.iter().for_each(Permit::await_client);
         advance_secs(&admission, 100);
-        assert_eq!(admission.with(|state| state.budget.actions), [0; 3]);
+        assert_eq!(admission.with_state(|state| state.budget.actions), [0; 3]);
     }
 }
 
@@ -148,7 +148,7 @@ fn shrinking_the_budget_evicts_from_the_largest_client() {
     assert!(small.try_reserve(5 * MIB));
     let _large = reserve_all_memory(&user(&admission, "b"));
 
-    admission.with(|state| state.budget.bytes = BUDGET / 2);
+    admission.with_state(|state| state.budget.bytes = BUDGET / 2);
     advance_secs(&admission, 1);
     assert!(admission.held_bytes() <= BUDGET / 2 && !is_evicted(&small));
 }
@@ -194,8 +194,8 @@ fn keep_only_releases_everything_except_the_request_buffer() {
     let admission = admission("");
     let stream = call(&user(&admission, "a"));
     let before = admission.held_bytes();
-    assert_eq!((stream.keep_request(MIB), stream.keep(9 * MIB)), (Ok(()), Ok(())));
-    stream.keep_only(0);
+    assert_eq!((stream.retain_request_bytes(MIB), stream.retain_bytes(9 * MIB)), (Ok(()), Ok(())));
+    stream.release_retained_above(0);
     assert_eq!(admission.held_bytes() - before, MIB);
 }
 
@@ -379,7 +379,7 @@ proptest! {
         }
         drop(connections);
         prop_assert_eq!(admission.held_bytes(), 0);
-        prop_assert!(admission.with(|it| it.budget.ledger.accounts.is_empty()));
+        prop_assert!(admission.with_state(|it| it.budget.ledger.accounts.is_empty()));
     }
 }
 
@@ -391,10 +391,10 @@ fn range_burst_does_not_reject_watchers_on_an_open_stream() {
 
     let lists = reserve_all_memory(&connection);
     // The ranges will free their memory soon, so the stream may grow beyond the normal level.
-    assert!(stream.keep(2 * MIB).is_ok());
+    assert!(stream.retain_bytes(2 * MIB).is_ok());
 
     drop(lists);
 
     // Watchers are still limited by their own size.
-    assert!(stream.keep(75 * MIB).is_err());
+    assert!(stream.retain_bytes(75 * MIB).is_err());
 }

@@ -147,7 +147,9 @@ impl Record {
             self.user.as_ref().is_some_and(|name| state.read().auth.fingerprint_of(name).is_none());
 
         let Some(LeaseKeys { id, written }) = self.subject.lease else { return Ok(()) };
-        if !self.audit.rules.are_about_keys() || state.read().auth.is_user(identity).is_err() {
+        if !self.audit.rules.are_about_keys()
+            || state.read().auth.check_authenticated(identity).is_err()
+        {
             return Ok(());
         }
 

@@ -78,16 +78,16 @@ impl Subject {
 
     /// The keys read, formatted for the log.
     pub fn reads(&self) -> Vec<LoggedKeys> {
-        self.shown(false)
+        self.logged_keys(false)
     }
 
     /// The keys written, formatted for the log.
     pub fn writes(&self) -> Vec<LoggedKeys> {
-        self.shown(true)
+        self.logged_keys(true)
     }
 
     /// Returns the first `SHOWN_KEYS_MAX` keys written or read, followed by a count of the rest.
-    fn shown(&self, written: bool) -> Vec<LoggedKeys> {
+    fn logged_keys(&self, written: bool) -> Vec<LoggedKeys> {
         let mut keys = self.keys.iter().filter(|keys| keys.written == written);
         let mut shown: Vec<LoggedKeys> =
             keys.by_ref().take(SHOWN_KEYS_MAX).map(LoggedKeys::of).collect();

@@ -144,7 +144,7 @@ async fn maintain(owner: &mut Checkpointer, check_garbage: bool) -> Result<(), S
     {
         handles.space.return_reserve();
         handles.space.check_volumes().await;
-        handles.checkpoints.reclaimed(number, had_space && !owner.is_stuck().await);
+        handles.checkpoints.record_reclaim(number, had_space && !owner.is_stuck().await);
     }
     // A checkpoint error takes precedence over a temporary cleanup or repair error.
     taken.and(result)

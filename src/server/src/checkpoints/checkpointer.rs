@@ -19,7 +19,7 @@ use crate::lifecycle::Lifecycle;
 use crate::pacing::CheckpointSchedule;
 use crate::rng::SharedRng;
 use crate::space::Space;
-use crate::state::{Records, Removal, State, WriteGuard, Writer};
+use crate::state::{Records, State, SweepProgress, WriteGuard, Writer};
 use crate::transport::streams::Peers;
 use detcd_env::Threshold;
 use detcd_env::{BURST, Disk, MonotonicTime, Pacer, recorder, yield_now};
@@ -48,14 +48,15 @@ const CHUNK_RECORDS: Threshold = Threshold::new("checkpointer/chunk-records", 25
 const SCAN_RECORDS_MAX: Threshold = Threshold::new("checkpointer/look-records", 4096, 1);
 /// The write rate counts as high if `CheckpointOptions::log_bytes` are written within this time.
 /// Eviction and rewrites then pause less often, so that they keep up.
-const SOON: Duration = Duration::from_secs(4);
+const HIGH_WRITE_RATE_WINDOW: Duration = Duration::from_secs(4);
 /// The maximum number of consecutive rewrites before a due checkpoint takes priority. A compaction
 /// can leave hundreds of data files to rewrite, and values cannot be evicted from memory until they
 /// are checkpointed.
-pub(super) const REWRITES_IN_A_ROW: Threshold =
+pub(super) const CONSECUTIVE_REWRITES_MAX: Threshold =
     Threshold::new("checkpointer/rewrites-in-a-row", 8, 1);
-/// A rewrite reads only the live values if they are less than `1 / SPARSE` of the data file.
-const SPARSE: u64 = 8;
+/// A rewrite reads only the live values if they are less than `1 / SPARSE_DIVISOR` of the data
+/// file.
+const SPARSE_DIVISOR: u64 = 8;
 /// How long background work runs between two pauses when the write rate is high.
 pub(super) const BUSY_BURST: Duration = Duration::from_millis(2);
 
@@ -87,7 +88,7 @@ pub(crate) struct CheckpointHandles {
     pub(crate) quarantine: Arc<Quarantine>,
     pub(crate) inbox: mpsc::Sender<Event>,
     pub(crate) space: Arc<Space>,
-    pub(crate) removal: Arc<Removal>,
+    pub(crate) sweep_progress: Arc<SweepProgress>,
     pub(crate) checkpoints: Arc<CheckpointSchedule>,
     pub(crate) files: Arc<DataFileTable>,
     pub(crate) peers: Arc<Peers>,
@@ -122,7 +123,7 @@ pub(crate) struct Checkpointer {
     /// How long background work runs between two pauses.
     pub(super) burst: Duration,
     /// The revision of the compaction that rewrites are waiting for.
-    awaited: Option<i64>,
+    awaited_compaction: Option<i64>,
     /// The index of the most recently installed snapshot. The WAL may not have been reset to this
     /// index yet.
     pub(super) installed: Option<Index>,
@@ -150,7 +151,7 @@ impl Checkpointer {
             evicted: Revision::default(),
             applied_bytes_at_start: 0,
             burst: BURST,
-            awaited: None,
+            awaited_compaction: None,
             installed: None,
             copy_failed_at: None,
             reclaim_policy: ReclaimPolicy::new(),
@@ -182,14 +183,15 @@ impl Checkpointer {
     /// Takes a checkpoint, evicts values from memory, and rewrites the data files selected by the
     /// garbage policy.
     pub(crate) async fn checkpoint(&mut self) -> Result<(), StorageError> {
-        let is_frequent = self.handles.context.clock.now() - self.last_started_at < SOON;
+        let is_frequent =
+            self.handles.context.clock.now() - self.last_started_at < HIGH_WRITE_RATE_WINDOW;
         self.adapt_pace_to_write_rate();
 
         self.take().await?;
         self.evict().await?;
 
         // If checkpoints are frequent, the rewrites can be left to the next one.
-        if is_frequent && self.awaits_removal() {
+        if is_frequent && self.awaits_sweep() {
             return Ok(());
         }
 
@@ -200,7 +202,7 @@ impl Checkpointer {
             // most one rewrite.
             let memory = self.handles.context.settings.limits.memory();
             let writes_may_wait = self.handles.checkpoints.is_late_for(usize::MAX, 0, memory);
-            let rewrites_max = if writes_may_wait { 1 } else { REWRITES_IN_A_ROW.get() };
+            let rewrites_max = if writes_may_wait { 1 } else { CONSECUTIVE_REWRITES_MAX.get() };
             if rewrites >= rewrites_max && self.is_due() {
                 return Ok(());
             }
@@ -243,26 +245,28 @@ impl Checkpointer {
         self.last_started_at = now;
         self.applied_bytes_at_start = applied_bytes;
 
-        // The rate is high if writing `log_bytes` takes less than the duration `SOON`.
+        // The rate is high if writing `log_bytes` takes less than the duration
+        // `HIGH_WRITE_RATE_WINDOW`.
         let log_bytes = self.handles.checkpoints.options.log_bytes;
-        let is_rate_high = written_bytes as f64 / log_bytes as f64 > elapsed.div_duration_f64(SOON);
+        let is_rate_high = written_bytes as f64 / log_bytes as f64
+            > elapsed.div_duration_f64(HIGH_WRITE_RATE_WINDOW);
         self.burst = if is_rate_high { BUSY_BURST } else { BURST };
     }
 
     /// Whether to defer rewrites until compaction has removed its records from memory, to avoid
     /// copying records that are about to become garbage. Rewrites are never deferred past the next
     /// compaction.
-    fn awaits_removal(&mut self) -> bool {
+    fn awaits_sweep(&mut self) -> bool {
         let compacted = self.handles.state.read().store.compact_revision();
-        if self.handles.removal.is_done(compacted) {
-            self.awaited = None;
+        if self.handles.sweep_progress.is_done(compacted) {
+            self.awaited_compaction = None;
             return false;
         }
 
         // Rewrites can't wait if the write rate is high (`burst` is raised), or the disk is full.
         let is_urgent = self.burst != BURST || self.handles.space.is_disk_full();
         // If a newer compaction has begun since the first deferral, stop waiting.
-        let first_awaited = *self.awaited.get_or_insert(compacted);
+        let first_awaited = *self.awaited_compaction.get_or_insert(compacted);
         first_awaited == compacted && !is_urgent
     }
 
@@ -296,16 +300,16 @@ impl Checkpointer {
 
         // The pin keeps a compaction from removing the records of the image until they are written.
         let (image, state_hash, pin, bytes) = {
-            let state = self.handles.state.between_entries().await;
+            let state = self.handles.state.read_between_entries().await;
             let bytes = self.handles.checkpoints.applied_bytes();
             state.debug_assert_invariants();
 
             // Stagger checkpoints across members by their position in the member list.
-            let me = self.handles.context.settings.member_id;
-            if let Some(position) = state.members.iter().position(|member| member.id == me) {
+            let own_id = self.handles.context.settings.member_id;
+            if let Some(position) = state.members.iter().position(|member| member.id == own_id) {
                 self.handles.checkpoints.set_stagger(position, state.members.iter().count());
             }
-            (state.image(), state.state_hash(), self.handles.removal.pin(), bytes)
+            (state.image(), state.state_hash(), self.handles.sweep_progress.pin(), bytes)
         };
 
         // Checkpoints must never regress, because log entries before the newest checkpoint may
@@ -352,7 +356,7 @@ impl Checkpointer {
         let event = recorder::Event::Checkpointed { index, revision, state_hash, files, took };
         self.handles.context.recorder.record(&event);
 
-        self.stored(&manifest, bytes).await
+        self.record_stored_manifest(&manifest, bytes).await
     }
 
     pub(super) fn disk(&self) -> Arc<dyn Disk> {
@@ -408,7 +412,11 @@ impl Checkpointer {
 
     /// Writes the records since the last checkpoint as a data file, and opens it.
     async fn write_file(&mut self, image: &Image) -> Result<Written, StorageError> {
-        assert!(self.handles.removal.pins() > 0, "revision {} is not pinned", image.revision);
+        assert!(
+            self.handles.sweep_progress.pins() > 0,
+            "revision {} is not pinned",
+            image.revision
+        );
         let id = self.next_file();
         let mut writer = self.writer(id).await?;
         let mut pacer = self.pacer();
@@ -450,7 +458,7 @@ impl Checkpointer {
         self.handles.context.metrics.snap_db_fsync_duration_seconds.observe(took);
 
         let file = DataFile::open(&*self.disk(), &self.dir, id).await;
-        self.handles.files.open(file.map_err(StorageError::of_new_file)?);
+        self.handles.files.open(file.map_err(StorageError::into_corrupt_on_write)?);
         Ok(Written::DataFile(id))
     }
 
@@ -484,21 +492,21 @@ impl Checkpointer {
 
     /// Records that a manifest is durable, and deletes the files that it supersedes. `bytes` is the
     /// value of `applied_bytes` when the checkpoint's image was captured.
-    pub(super) async fn stored(
+    pub(super) async fn record_stored_manifest(
         &mut self,
         manifest: &Manifest,
         bytes: u64,
     ) -> Result<(), StorageError> {
         self.index = manifest.applied_index;
         self.revision = manifest.revision;
-        self.handles.checkpoints.taken(self.index, bytes);
+        self.handles.checkpoints.record_checkpoint(self.index, bytes);
         self.handles.files.corruption.manifest_written();
-        self.handles.files.close_others();
+        self.handles.files.close_unneeded();
         self.rewritten = false;
 
         // The cleanup reads the manifests back, and lists only those that are intact.
-        let cleaned = clean_up(&*self.disk(), &self.dir, &self.in_use()).await?;
-        self.reclaim_policy.cleaned(&cleaned, self.handles.peers.transfers.count() > 0);
+        let cleaned = clean_up(&*self.disk(), &self.dir, &self.files_in_use()).await?;
+        self.reclaim_policy.record_cleanup(&cleaned, self.handles.peers.transfers.count() > 0);
         let is_intact = cleaned.manifests.contains(&manifest.sequence);
         self.handles.checkpoints.manifests.set(cleaned.manifests);
 
@@ -515,7 +523,7 @@ impl Checkpointer {
     }
 
     /// The data files to keep even if no manifest on disk references them.
-    pub(super) fn in_use(&self) -> BTreeSet<u64> {
+    pub(super) fn files_in_use(&self) -> BTreeSet<u64> {
         &self.handles.files.ids() | &self.handles.peers.transfers.files()
     }
 
@@ -591,7 +599,7 @@ impl Checkpointer {
 
         // If few values are live, use the hint file to avoid reading the dead ones.
         let hints = match metas[..] {
-            [only] if only.live_bytes < only.bytes / SPARSE => {
+            [only] if only.live_bytes < only.bytes / SPARSE_DIVISOR => {
                 hint_file::open(&*self.disk(), &self.dir, old[0]).await
             }
             _ => None,
@@ -605,9 +613,9 @@ impl Checkpointer {
 
         // There is no new file if all records were dead.
         if let Some(new) = written {
-            debug_assert!(is_part_of(&new, &metas), "{new:?} has more than {metas:?}");
+            debug_assert!(may_be_subset_of(&new, &metas), "{new:?} has more than {metas:?}");
             self.handles.files.open(DataFile::open(&*self.disk(), &self.dir, id).await?);
-            self.point_values_to(id).await?;
+            self.relocate_values_to(id).await?;
         }
         self.handles.files.replace(range, written.map(|meta| meta.id), dropped);
         self.rewritten = true;
@@ -621,10 +629,10 @@ impl Checkpointer {
 
     /// Points the store's cold values at this data file. If a read fails partway, the file is kept
     /// open for the values already moved.
-    pub(super) async fn point_values_to(&self, id: u64) -> Result<(), StorageError> {
+    pub(super) async fn relocate_values_to(&self, id: u64) -> Result<(), StorageError> {
         let moving =
             self.visit_locations(id, Revision::default(), |records, revision, location| {
-                records.moved(revision, location);
+                records.update_cold_location(revision, location);
                 ControlFlow::Continue(())
             });
         if let Err(error) = moving.await {
@@ -687,12 +695,12 @@ impl Filter {
         if record.tombstone && !may_drop_tombstone {
             return true;
         }
-        store.knows(Revision::new(record.main, record.sub))
+        store.contains_record(Revision::new(record.main, record.sub))
     }
 }
 
 /// Whether the metadata of `new` is consistent with it holding a subset of the records in `old`.
-fn is_part_of(new: &DataFileMeta, old: &[DataFileMeta]) -> bool {
+fn may_be_subset_of(new: &DataFileMeta, old: &[DataFileMeta]) -> bool {
     old.first().is_some_and(|oldest| oldest.first <= new.first)
         && old.last().is_some_and(|newest| new.last <= newest.last)
         && new.records <= old.iter().map(|meta| meta.records).sum()

@@ -16,7 +16,7 @@
 //! end. This matters because the sender retains its log only while the receiver makes progress.
 
 use super::checkpointer::{CheckpointHandles, Checkpointer};
-use crate::consensus::{Event, Swap};
+use crate::consensus::{Event, Replacement};
 use crate::data_files::restore::{LoadBudget, LoadError, Loader, build_state};
 use crate::integrity::compare::Rebuild;
 use crate::integrity::{policy, set_aside_copies};
@@ -104,7 +104,7 @@ pub(crate) async fn install(
     // retains the log after its snapshot, so fetching from a former one would require a second
     // transfer.
     let SnapshotOffer { from, index, .. } = offer;
-    let source = Source { from, index, index_min: 0, is_of_leader: true };
+    let source = Source { from, index, index_min: 0, is_from_leader: true };
     if source.is_replaced(owner) {
         return Ok(());
     }
@@ -127,13 +127,13 @@ async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), St
 
     let index = received.applied().index;
     let (reply, allowed) = oneshot::channel();
-    let asked = owner.handles.inbox.send(Event::PrepareInstall { index, reply }).await.is_ok();
-    if !asked || allowed.await != Ok(true) {
+    let is_sent = owner.handles.inbox.send(Event::PrepareInstall { index, reply }).await.is_ok();
+    if !is_sent || allowed.await != Ok(true) {
         // The log caught up first or the server is stopping, so the received data files are no
         // longer needed.
         return Ok(());
     }
-    swap(owner, received, metas).await
+    replace_state(owner, received, metas).await
 }
 
 /// Replaces this member's corrupt state with that of another member.
@@ -164,7 +164,7 @@ pub(crate) async fn rebuild(
     let _stopping = handles.inbox.send(Event::HoldApply { reply }).await;
     let Ok(Some(index_min)) = held.await else { return Ok(()) };
 
-    let source = Source { from: request.from, index: index_min, index_min, is_of_leader: false };
+    let source = Source { from: request.from, index: index_min, index_min, is_from_leader: false };
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Begun));
     let done = rebuild_from(owner, source).await;
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Ended));
@@ -186,7 +186,7 @@ async fn rebuild_from(owner: &mut Checkpointer, source: Source) -> Result<bool, 
         tracing::warn!(index, "peer's checkpoint is too old to rebuild from");
         return Ok(false);
     }
-    swap(owner, received, metas).await.map(|()| true)
+    replace_state(owner, received, metas).await.map(|()| true)
 }
 
 /// Preserves a copy of a quarantined state's files, in case the state that replaces it turns out to
@@ -211,14 +211,14 @@ struct Source {
     /// Whether the sender was selected because it is the leader. If so, a leader change aborts a
     /// stalled transfer. An active transfer continues, because frequent elections could otherwise
     /// keep it from ever finishing.
-    is_of_leader: bool,
+    is_from_leader: bool,
 }
 
 impl Source {
     /// Whether another member has become leader. The new leader will offer its own snapshot, and
     /// may need this member for a quorum.
     fn is_replaced(self, owner: &Checkpointer) -> bool {
-        self.is_of_leader && has_other_leader(&owner.handles, self.from)
+        self.is_from_leader && has_other_leader(&owner.handles, self.from)
     }
 
     /// Completes when the sender has been silent for `work_time` plus the timeout of transfers. It
@@ -484,10 +484,10 @@ async fn fetch(
             owner.handles.context.recorder.record(&recorder::Event::Transfer(Step::Resumed));
         }
         if offset != transfer.received {
-            let have = transfer.received;
+            let received_bytes = transfer.received;
             *transfer = Transfer::default();
             return Err(FetchError::Transfer(format!(
-                "received a chunk at offset {offset}, but expected {have}"
+                "received a chunk at offset {offset}, but expected {received_bytes}"
             )));
         }
 
@@ -547,20 +547,20 @@ async fn into_state(transfer: Transfer, handles: &CheckpointHandles) -> Option<S
 }
 
 /// Replaces the current state by a verified one. No entries are applied meanwhile.
-async fn swap(
+async fn replace_state(
     owner: &mut Checkpointer,
     state: StateMachine,
     metas: Vec<DataFileMeta>,
 ) -> Result<(), StorageError> {
     let handles = owner.handles.clone();
     handles.context.metrics.snapshot_apply_in_progress_total.inc();
-    let swapped = put_in_place(owner, state, metas).await;
+    let installed = finish_install(owner, state, metas).await;
     handles.context.metrics.snapshot_apply_in_progress_total.dec();
-    swapped
+    installed
 }
 
 /// Stores the manifest of the new state, hands the state to the applier, and cleans up.
-async fn put_in_place(
+async fn finish_install(
     owner: &mut Checkpointer,
     state: StateMachine,
     metas: Vec<DataFileMeta>,
@@ -577,10 +577,10 @@ async fn put_in_place(
     }
 
     // If the event or its reply is lost, the server is stopping.
-    let (done, swapped) = oneshot::channel();
-    let swap = Swap { state, files: metas, done };
-    let sent = handles.inbox.send(Event::Install(Box::new(swap))).await.is_ok();
-    if !sent || swapped.await.is_err() {
+    let (done, replaced) = oneshot::channel();
+    let replacement = Replacement { state, files: metas, done };
+    let sent = handles.inbox.send(Event::Install(Box::new(replacement))).await.is_ok();
+    if !sent || replaced.await.is_err() {
         return Ok(());
     }
     let applied = handles.status.view().applied;
@@ -592,7 +592,7 @@ async fn put_in_place(
     owner.evicted = Revision::default();
     owner.installed = Some(index);
     owner.copy_failed_at = None;
-    owner.stored(&manifest, bytes).await?;
+    owner.record_stored_manifest(&manifest, bytes).await?;
     if handles.space.is_disk_full() {
         // Normally the next checkpoint releases the old log. On a full disk that checkpoint may
         // need the space of the log, so it is released now.

@@ -9,7 +9,7 @@
 //! - the disk becomes full, or has garbage while it is full, or
 //! - there is much garbage, and no checkpoint was due for a while.
 
-use super::checkpointer::{BUSY_BURST, Checkpointer, REWRITES_IN_A_ROW};
+use super::checkpointer::{BUSY_BURST, CONSECUTIVE_REWRITES_MAX, Checkpointer};
 use super::reclaim_policy::Pressure;
 use crate::data_files::hint_file;
 use detcd_env::BURST;
@@ -34,7 +34,7 @@ impl Checkpointer {
         let handles = self.handles.clone();
         let compacted = handles.state.read().store.compact_revision();
         // Wait until the last compaction's records have left memory, or a rewrite would copy them.
-        if !handles.removal.is_done(compacted) {
+        if !handles.sweep_progress.is_done(compacted) {
             return Ok(false);
         }
 
@@ -69,7 +69,8 @@ impl Checkpointer {
 
         // The last rewrite may have failed although the free space seems to be enough.
         let bytes = smallest.live_bytes;
-        let is_stuck = self.reclaim_policy.left_bytes > 0 || self.check_space(bytes).await.is_err();
+        let is_stuck =
+            self.reclaim_policy.unreclaimed_bytes > 0 || self.check_space(bytes).await.is_err();
         if is_stuck {
             tracing::warn!(
                 bytes,
@@ -120,14 +121,14 @@ impl Checkpointer {
         // On a full disk or for Defragment, work longer between pauses, to finish sooner.
         self.burst = if divisor == NORMAL_DIVISOR { BURST } else { BUSY_BURST };
         let compacted_before = self.handles.state.read().store.compact_revision();
-        let was_swept = self.handles.removal.is_done(compacted_before);
+        let was_swept = self.handles.sweep_progress.is_done(compacted_before);
 
         let result = self.rewrite_garbage(divisor, may_borrow).await;
 
         // If a compaction ran meanwhile, some garbage is new, and deserves another attempt.
         let compacted = self.handles.state.read().store.compact_revision();
         let has_tried_all = was_swept && compacted == compacted_before;
-        self.reclaim_policy.left_bytes =
+        self.reclaim_policy.unreclaimed_bytes =
             if has_tried_all { self.garbage_bytes(divisor) } else { 0 };
         result
     }
@@ -151,7 +152,7 @@ impl Checkpointer {
         self.rewrite_dead_files(divisor, may_borrow).await?;
 
         // Merging small files frees little, so it must not use the reserve.
-        for _ in 0..REWRITES_IN_A_ROW.get() {
+        for _ in 0..CONSECUTIVE_REWRITES_MAX.get() {
             let Some(range) = self.next_rewrite() else { break };
             if !self.rewrite_with_reserve(range, false).await? {
                 self.merge_small_files().await?;
@@ -250,8 +251,8 @@ impl Checkpointer {
             tracing::warn!(%error, "cannot remove a hint file");
         }
 
-        let needed = handles.peers.transfers.oldest_index().unwrap_or(Index::MAX);
-        self.await_released(self.reclaim_policy.releasable.min(needed)).await
+        let oldest_needed = handles.peers.transfers.oldest_index().unwrap_or(Index::MAX);
+        self.await_released(self.reclaim_policy.releasable.min(oldest_needed)).await
     }
 
     /// Waits until the space of the log up to this index is free.
@@ -312,8 +313,8 @@ impl Checkpointer {
 
         if self.reclaim_policy.has_leftovers.load(Ordering::Relaxed) {
             let is_sending = self.handles.peers.transfers.count() > 0;
-            self.handles.files.close_others();
-            remove_leftovers(&*self.disk(), &self.dir, &self.in_use()).await?;
+            self.handles.files.close_unneeded();
+            remove_leftovers(&*self.disk(), &self.dir, &self.files_in_use()).await?;
             // The files of a checkpoint that is being sent were kept, so check again later.
             self.reclaim_policy.has_leftovers.store(is_sending, Ordering::Relaxed);
         }

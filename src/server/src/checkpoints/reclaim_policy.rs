@@ -27,7 +27,7 @@ pub(super) struct ReclaimPolicy {
     /// The log may be released up to this index.
     pub(super) releasable: Index,
     /// The garbage that the last attempt could not free.
-    pub(super) left_bytes: u64,
+    pub(super) unreclaimed_bytes: u64,
     last_pressure: Pressure,
     /// Whether there may be orphaned data files, which no manifest references.
     pub(super) has_leftovers: AtomicBool,
@@ -38,7 +38,7 @@ impl ReclaimPolicy {
         ReclaimPolicy {
             superseded_bytes: 0,
             releasable: 0,
-            left_bytes: 0,
+            unreclaimed_bytes: 0,
             last_pressure: Pressure::Quiet,
             has_leftovers: AtomicBool::new(true),
         }
@@ -47,7 +47,7 @@ impl ReclaimPolicy {
     /// Whether to reclaim `garbage_bytes` now. Remembers `pressure` for the next call.
     pub(super) fn is_due(&mut self, pressure: Pressure, garbage_bytes: u64) -> bool {
         let was_short = std::mem::replace(&mut self.last_pressure, pressure) == Pressure::Short;
-        let untried_bytes = garbage_bytes.saturating_sub(self.left_bytes);
+        let untried_bytes = garbage_bytes.saturating_sub(self.unreclaimed_bytes);
         let worthwhile_bytes = GARBAGE_BYTES_MIN.get() as u64;
 
         match pressure {
@@ -64,10 +64,10 @@ impl ReclaimPolicy {
 
     /// Records the result of the cleanup after a checkpoint. `is_sending` means that a checkpoint
     /// is being sent to a peer, so its files were retained and must be removed later.
-    pub(super) fn cleaned(&mut self, cleaned: &CleanedUp, is_sending: bool) {
+    pub(super) fn record_cleanup(&mut self, cleaned: &CleanedUp, is_sending: bool) {
         self.superseded_bytes = cleaned.superseded_bytes;
         self.releasable = cleaned.releasable;
-        self.left_bytes = 0;
+        self.unreclaimed_bytes = 0;
         self.has_leftovers = AtomicBool::new(is_sending);
     }
 
@@ -96,7 +96,7 @@ mod tests {
         let mut reclaim_policy = ReclaimPolicy::new();
         assert!(reclaim_policy.is_due(Pressure::Short, 0), "the disk has just become full");
 
-        reclaim_policy.left_bytes = GARBAGE_BYTES;
+        reclaim_policy.unreclaimed_bytes = GARBAGE_BYTES;
         assert!(!reclaim_policy.is_due(Pressure::Short, GARBAGE_BYTES));
         assert!(reclaim_policy.is_due(Pressure::Short, GARBAGE_BYTES + 1), "there is new garbage");
         assert!(reclaim_policy.is_due(Pressure::Quiet, GARBAGE_BYTES), "there is space again");

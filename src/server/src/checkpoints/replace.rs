@@ -87,7 +87,7 @@ impl Checkpointer {
         // is written, while a reader still needs it.
         let pin = {
             let _state = self.handles.state.read();
-            self.handles.removal.pin()
+            self.handles.sweep_progress.pin()
         };
         let dropped = self.handles.files.droppable(0..position + 1);
 
@@ -103,7 +103,7 @@ impl Checkpointer {
         let written = writer.finish().await?;
         if written.is_some() {
             self.handles.files.open(DataFile::open(&*self.disk(), &self.dir, id).await?);
-            self.point_values_to(id).await?;
+            self.relocate_values_to(id).await?;
         }
         drop(pin);
 

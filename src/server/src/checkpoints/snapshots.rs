@@ -163,7 +163,7 @@ impl Outgoing {
 
         let started_at = source.context.clock.now();
         let stream =
-            transfers.enter(to, checkpoint, started_at, source.checkpoints.applied_bytes());
+            transfers.register(to, checkpoint, started_at, source.checkpoints.applied_bytes());
         source.context.metrics.snapshot_send_inflights_total.with_label_values(&[&hex(to)]).inc();
         Ok(Outgoing {
             source: source.clone(),
@@ -207,7 +207,7 @@ impl Outgoing {
                 return Some(Err(rejection(&error)));
             }
         };
-        self.throttle.pass(data.len(), &self.source.throttler).await;
+        self.throttle.pace(data.len(), &self.source.throttler).await;
 
         let offset = self.offset;
         let crc32c = crc32c::crc32c(&data);

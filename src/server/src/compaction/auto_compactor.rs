@@ -21,7 +21,7 @@ use std::time::Duration;
 /// The maximum interval between compactions, even for longer retention periods.
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
 /// How many times the current revision is sampled between two compactions.
-const NOTES_PER_INTERVAL: u32 = 10;
+const SAMPLES_PER_INTERVAL: u32 = 10;
 /// How often compaction by revisions runs.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 
@@ -44,7 +44,7 @@ struct Periodic {
 impl Periodic {
     fn new(period: Duration, now: Duration) -> Periodic {
         let later_interval = period.min(INTERVAL_MAX);
-        let pause = (later_interval / NOTES_PER_INTERVAL).max(Duration::from_nanos(1));
+        let pause = (later_interval / SAMPLES_PER_INTERVAL).max(Duration::from_nanos(1));
         // Spanning N pauses takes N + 1 samples.
         let samples_max = period.as_nanos() / pause.as_nanos() + 1;
         Periodic {
@@ -105,7 +105,9 @@ impl AutoCompactor {
         match setting {
             AutoCompaction::Off => {}
             AutoCompaction::Periodic(period) => self.by_period(period).await,
-            AutoCompaction::Revisions(kept) => self.by_revisions(kept).await,
+            AutoCompaction::Revisions(retained_revisions) => {
+                self.by_revisions(retained_revisions).await
+            }
         }
     }
 
@@ -137,12 +139,12 @@ impl AutoCompactor {
         }
     }
 
-    /// Compacts all but the last `kept` revisions, every `REVISION_INTERVAL`.
-    async fn by_revisions(&self, kept: i64) {
+    /// Compacts all but the last `retained_revisions` revisions, every `REVISION_INTERVAL`.
+    async fn by_revisions(&self, retained_revisions: i64) {
         let mut last = 0;
         while self.lifecycle.stop_reason().is_none() {
             self.context.clock.sleep(REVISION_INTERVAL).await;
-            let revision = self.state.revision().saturating_sub(kept);
+            let revision = self.state.revision().saturating_sub(retained_revisions);
             if revision > 0 && revision != last && self.compact(revision).await {
                 last = revision;
             }

@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::data_files::table::DataFileTable;
-use crate::state::{Records, Removal, Writer};
+use crate::state::{Records, SweepProgress, Writer};
 use detcd_env::Threshold;
 use detcd_env::{MonotonicTime, Pacer};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ struct SweptBatch {
 pub(crate) struct Compactor {
     pub(crate) context: Arc<Context>,
     pub(crate) records: Writer<Records>,
-    pub(crate) removal: Arc<Removal>,
+    pub(crate) sweep_progress: Arc<SweepProgress>,
     pub(crate) files: Arc<DataFileTable>,
 }
 
@@ -37,16 +37,16 @@ impl Compactor {
     /// Removes the compacted records after each compaction; runs until the server stops.
     pub(crate) async fn run(self) {
         loop {
-            self.removal.notified().await;
+            self.sweep_progress.notified().await;
             let started_at = self.context.clock.now();
             let revision = self.sweep().await;
 
-            if !self.removal.is_done(revision) {
+            if !self.sweep_progress.is_done(revision) {
                 // etcd logs the same message.
                 let text = "finished scheduled compaction";
                 tracing::info!("compact-revision" = revision, "{text}");
             }
-            self.removal.done(revision);
+            self.sweep_progress.mark_done(revision);
 
             let took_ms = self.ms_since(started_at);
             self.context.metrics.mvcc_db_compaction_total_duration_milliseconds.observe(took_ms);
@@ -63,7 +63,7 @@ impl Compactor {
     async fn sweep(&self) -> i64 {
         let mut pacer = Pacer::with_bursts(self.context.clock.clone(), BURST);
         loop {
-            self.removal.unpinned().await;
+            self.sweep_progress.unpinned().await;
             let Some(step) = self.step() else { continue };
             if !step.has_more {
                 return step.compact_revision;
@@ -81,7 +81,7 @@ impl Compactor {
     fn step(&self) -> Option<SweptBatch> {
         let started_at = self.context.clock.now();
         let mut state = self.records.write();
-        if self.removal.pins() > 0 {
+        if self.sweep_progress.pins() > 0 {
             return None;
         }
 
@@ -94,7 +94,7 @@ impl Compactor {
         self.context.metrics.mvcc_db_compaction_pause_duration_milliseconds.observe(took_ms);
         Some(SweptBatch {
             has_more,
-            is_blocked: state.store.is_sweep_held(),
+            is_blocked: state.store.is_sweep_blocked(),
             compact_revision: state.store.compact_revision(),
         })
     }

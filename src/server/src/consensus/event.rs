@@ -29,7 +29,7 @@ pub(crate) enum Event {
         id: u64,
         data: Bytes,
         /// Whether to resend the request to the next leader if the first one loses it.
-        again: bool,
+        may_resend: bool,
     },
     /// A membership change. The applier delivers the result, unless the change is rejected up
     /// front.
@@ -87,7 +87,7 @@ pub(crate) enum Event {
     },
     AbortInstall,
     /// Replace the state machine, once all entries that were passed to apply are done.
-    Install(Box<Swap>),
+    Install(Box<Replacement>),
     /// The state machine was replaced.
     Installed(Installed),
     /// A snapshot transfer to this peer has finished.
@@ -110,7 +110,7 @@ pub(crate) struct MemberChange {
 }
 
 /// A replacement for the current state machine.
-pub(crate) struct Swap {
+pub(crate) struct Replacement {
     pub(crate) state: StateMachine,
     /// The data files that hold its records. They are already open in the data file table.
     pub(crate) files: Vec<DataFileMeta>,

@@ -9,7 +9,7 @@ mod requests;
 mod revocations;
 mod status;
 
-pub(crate) use event::{Event, FileCheck, Installed, MemberChange, ReadWait, Swap};
+pub(crate) use event::{Event, FileCheck, Installed, MemberChange, ReadWait, Replacement};
 pub(crate) use pending::PendingTable;
 pub(crate) use pending::is_id_of;
 pub(crate) use requests::Consensus;

@@ -86,7 +86,7 @@ impl Pending {
 
     /// Registers a request of `bytes` bytes. Returns its ID, and the receiver for its response.
     /// Fails with `TooManyRequests` if the table is full.
-    pub(crate) fn enter(
+    pub(crate) fn register(
         &mut self,
         bytes: usize,
         deadline: MonotonicTime,
@@ -110,7 +110,7 @@ impl Pending {
     }
 
     /// Records that the request was sent to the leader of `term` as an entry with this payload.
-    pub fn sent(&mut self, id: u64, term: Term, data: Bytes, may_resend: bool) {
+    pub fn record_sent(&mut self, id: u64, term: Term, data: Bytes, may_resend: bool) {
         if let Some(waiting) = self.waiting.get_mut(&id) {
             let before =
                 waiting.sent.replace(Sent { term, data, may_resend }).map(|sent| sent.term);
@@ -238,9 +238,9 @@ mod tests {
     #[test]
     fn expiry_returns_no_leader_if_unsent_and_timeout_if_sent() {
         let mut pending = Pending::new(7, 10, 1000);
-        let (sent_id, mut sent_response) = pending.enter(1, at(5), None).unwrap();
-        let (_, mut unsent_response) = pending.enter(1, at(6), None).unwrap();
-        pending.sent(sent_id, 1, Bytes::new(), false);
+        let (sent_id, mut sent_response) = pending.register(1, at(5), None).unwrap();
+        let (_, mut unsent_response) = pending.register(1, at(6), None).unwrap();
+        pending.record_sent(sent_id, 1, Bytes::new(), false);
 
         pending.expire(at(4), &Error::NoLeader);
         assert_eq!(pending.len(), 2);
@@ -256,8 +256,8 @@ mod tests {
         let mut pending = Pending::new(1, 10, 1000);
         let data = Bytes::from_static(b"request");
         let mut send = |term, may_resend| {
-            let (id, response) = pending.enter(1, at(5), None).unwrap();
-            pending.sent(id, term, data.clone(), may_resend);
+            let (id, response) = pending.register(1, at(5), None).unwrap();
+            pending.record_sent(id, term, data.clone(), may_resend);
             (id, response)
         };
 
@@ -275,8 +275,8 @@ mod tests {
     #[test]
     fn sent_request_times_out_once_resends_are_disabled() {
         let mut pending = Pending::new(1, 10, 1000);
-        let (id, mut response) = pending.enter(1, at(5), None).unwrap();
-        pending.sent(id, 2, Bytes::from_static(b"request"), true);
+        let (id, mut response) = pending.register(1, at(5), None).unwrap();
+        pending.record_sent(id, 2, Bytes::from_static(b"request"), true);
 
         pending.disable_resends();
         assert_eq!(pending.take_lost(3), []);
@@ -291,18 +291,18 @@ mod tests {
         let bytes_max = 100;
         let mut pending = Pending::new(1, count_max, bytes_max);
 
-        let (id, _first) = pending.enter(90, at(1), None).unwrap();
-        let too_many_bytes = pending.enter(20, at(1), None);
+        let (id, _first) = pending.register(90, at(1), None).unwrap();
+        let too_many_bytes = pending.register(20, at(1), None);
         assert_eq!(too_many_bytes.err(), Some(Error::TooManyRequests));
 
-        let _second = pending.enter(10, at(1), None).unwrap();
-        let too_many_requests = pending.enter(0, at(1), None);
+        let _second = pending.register(10, at(1), None).unwrap();
+        let too_many_requests = pending.register(0, at(1), None);
         assert_eq!(too_many_requests.err(), Some(Error::TooManyRequests));
 
         // A response frees both the request's slot and its bytes.
         pending.respond(id, Ok(Response::Done));
         assert_eq!(pending.len(), 1);
-        assert!(pending.enter(20, at(1), None).is_ok());
+        assert!(pending.register(20, at(1), None).is_ok());
     }
 
     #[test]
@@ -310,8 +310,8 @@ mod tests {
         let permit = std::sync::Arc::new(());
         let mut pending = Pending::new(1, 8, 100);
         let (id, response) =
-            pending.enter(10, MonotonicTime::default(), Some(Box::new(permit.clone()))).unwrap();
-        pending.sent(id, 1, Bytes::new(), true);
+            pending.register(10, MonotonicTime::default(), Some(Box::new(permit.clone()))).unwrap();
+        pending.record_sent(id, 1, Bytes::new(), true);
         drop(response);
 
         assert!(pending.take_lost(2).is_empty());
@@ -323,10 +323,10 @@ mod tests {
         let replayed = Bytes::from_static(b"before the revert");
         let own = Bytes::from_static(b"after the revert");
         let mut pending = Pending::new(1, 8, 100);
-        let (id, _response) = pending.enter(1, at(5), None).unwrap();
+        let (id, _response) = pending.register(1, at(5), None).unwrap();
         assert!(!pending.awaits_entry(id, &replayed), "an unsent request has no entry");
 
-        pending.sent(id, 1, own.clone(), true);
+        pending.record_sent(id, 1, own.clone(), true);
         pending.disable_resends();
         assert!(!pending.awaits_entry(id, &replayed));
         assert!(pending.awaits_entry(id, &own));

@@ -15,7 +15,7 @@ pub(crate) struct PendingRevocations(Mutex<BTreeMap<i64, Index>>);
 
 impl PendingRevocations {
     /// Records the revocations among entries that this member has appended as a leader.
-    pub(crate) fn appended(&self, entries: &[Entry]) {
+    pub(crate) fn record_appended(&self, entries: &[Entry]) {
         for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Normal) {
             if let Some(id) = request::revoked_lease(&entry.data) {
                 self.lock().insert(id, entry.index);

@@ -31,7 +31,7 @@ pub struct View {
     pub committed_at: MonotonicTime,
     pub applied: Index,
     /// The number of linearizable reads waiting for their read index.
-    pub readers: usize,
+    pub pending_reads: usize,
     /// The number of log entries in memory.
     pub(crate) log_entries: u64,
     /// When this member lost its leader. Meaningless while a leader is known.

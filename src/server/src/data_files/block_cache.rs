@@ -51,7 +51,7 @@ impl BlockCache {
 
     /// Adds a block, and then evicts the least recently used blocks until the cache fits. A block
     /// larger than the whole cache therefore evicts all others, and finally itself.
-    pub(crate) fn keep(&self, id: BlockId, block: Bytes) {
+    pub(crate) fn insert(&self, id: BlockId, block: Bytes) {
         let mut inner = self.lock();
         inner.bytes += block.len();
         if let Some(replaced) = inner.blocks.put(id, block) {
@@ -83,7 +83,7 @@ mod tests {
                 true
             }
             None => {
-                cache.keep(id, block);
+                cache.insert(id, block);
                 false
             }
         }

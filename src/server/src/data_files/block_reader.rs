@@ -2,8 +2,8 @@
 //!
 //! The state lock blocks all other tasks, so a page cache miss fails the read and records the
 //! block. The reader then releases the lock, fetches the missing blocks and retries
-//! (`DataFileTable::when_fetched`). Fetched blocks are held while in use, regardless of cache size,
-//! so every attempt makes progress.
+//! (`DataFileTable::read_with_fetch`). Fetched blocks are held while in use, regardless of cache
+//! size, so every attempt makes progress.
 
 use super::block_cache::{BlockCache, BlockId};
 use bytes::Bytes;
@@ -41,18 +41,18 @@ pub struct NeededBlocks {
 struct HeldBlock {
     block: Result<Bytes, Corrupt>,
     /// The number of the last attempt that used the block.
-    used_in: u64,
+    last_used_attempt: u64,
 }
 
 impl NeededBlocks {
     fn hold(&mut self, id: BlockId, block: Result<Bytes, Corrupt>) {
-        self.held.insert(id, HeldBlock { block, used_in: self.attempts });
+        self.held.insert(id, HeldBlock { block, last_used_attempt: self.attempts });
     }
 
     /// Returns a held block, and marks it as used by the current attempt.
     fn use_held(&mut self, id: BlockId) -> Option<Result<Bytes, Corrupt>> {
         let held = self.held.get_mut(&id)?;
-        held.used_in = self.attempts;
+        held.last_used_attempt = self.attempts;
         Some(held.block.clone())
     }
 
@@ -69,7 +69,7 @@ impl NeededBlocks {
 
 thread_local! {
     /// The missing and held blocks of the read that is running on this thread.
-    static NEEDS: RefCell<Option<NeededBlocks>> = const { RefCell::new(None) };
+    static NEEDED_BLOCKS: RefCell<Option<NeededBlocks>> = const { RefCell::new(None) };
 }
 
 /// Reads blocks from the cache and from the data files.
@@ -85,18 +85,24 @@ impl Default for BlockReader {
 }
 
 impl BlockReader {
-    /// Runs `read` once. It can use the blocks held in `needs`, and the blocks that it misses are
-    /// recorded there.
-    pub(crate) fn attempt<T>(&self, needs: &mut NeededBlocks, read: impl FnOnce() -> T) -> T {
-        needs.missing.clear();
-        needs.held.retain(|_, held| needs.attempts - held.used_in < UNUSED_ATTEMPTS_MAX);
-        needs.attempts += 1;
+    /// Runs `read` once. It can use the blocks held in `needed_blocks`, and the blocks that it
+    /// misses are recorded there.
+    pub(crate) fn attempt<T>(
+        &self,
+        needed_blocks: &mut NeededBlocks,
+        read: impl FnOnce() -> T,
+    ) -> T {
+        needed_blocks.missing.clear();
+        needed_blocks.held.retain(|_, held| {
+            needed_blocks.attempts - held.last_used_attempt < UNUSED_ATTEMPTS_MAX
+        });
+        needed_blocks.attempts += 1;
 
-        // Pass `needs` in a thread-local, because `read` reaches `try_read` through the store,
-        // which is unaware of it.
-        NEEDS.set(Some(std::mem::take(needs)));
+        // Pass `needed_blocks` in a thread-local, because `read` reaches `try_read` through the
+        // store, which is unaware of it.
+        NEEDED_BLOCKS.set(Some(std::mem::take(needed_blocks)));
         let response = read();
-        *needs = NEEDS.take().expect("a thread makes one attempt at a time");
+        *needed_blocks = NEEDED_BLOCKS.take().expect("a thread makes one attempt at a time");
         response
     }
 
@@ -107,27 +113,31 @@ impl BlockReader {
         number: usize,
     ) -> Result<Option<Bytes>, Corrupt> {
         let id = (file.meta().id, number);
-        if let Some(held) = NEEDS.with_borrow_mut(|needs| needs.as_mut()?.use_held(id)) {
+        if let Some(held) =
+            NEEDED_BLOCKS.with_borrow_mut(|needed_blocks| needed_blocks.as_mut()?.use_held(id))
+        {
             return held.map(Some);
         }
 
         // Try the block cache, and then the kernel's page cache.
         let mut block = self.cache.get(id);
         if block.is_none() {
-            block = file.block_now(number).map_err(corrupt)?;
+            block = file.try_cached_block(number).map_err(corrupt)?;
             if let Some(block) = &block {
-                self.cache.keep(id, block.clone());
+                self.cache.insert(id, block.clone());
             }
         }
 
         // Remember the result for the reader's next attempt.
-        NEEDS.with_borrow_mut(|needs| {
-            let Some(needs) = needs else { return };
+        NEEDED_BLOCKS.with_borrow_mut(|needed_blocks| {
+            let Some(needed_blocks) = needed_blocks else { return };
             match &block {
-                Some(block) if needs.has_fetched => needs.hold(id, Ok(block.clone())),
+                Some(block) if needed_blocks.has_fetched => {
+                    needed_blocks.hold(id, Ok(block.clone()))
+                }
                 Some(_) => {}
                 None => {
-                    needs.missing.insert(id);
+                    needed_blocks.missing.insert(id);
                 }
             }
         });
@@ -137,17 +147,17 @@ impl BlockReader {
     /// Fetches the blocks that the last attempt missed. `find` returns an open data file by its id.
     pub(crate) async fn fetch(
         &self,
-        needs: &mut NeededBlocks,
+        needed_blocks: &mut NeededBlocks,
         find: impl Fn(u64) -> Option<Arc<DataFile>>,
     ) {
-        needs.has_fetched = true;
-        let missing = std::mem::take(&mut needs.missing);
+        needed_blocks.has_fetched = true;
+        let missing = std::mem::take(&mut needed_blocks.missing);
 
         // A closed data file was rewritten, and its values are in another data file now.
         let open = missing.into_iter().filter_map(|id| Some((id, find(id.0)?)));
         let fetched = open.map(|(id, file)| async move { (id, self.fetch_block(&file, id).await) });
         for (id, block) in futures::future::join_all(fetched).await {
-            needs.hold(id, block);
+            needed_blocks.hold(id, block);
         }
     }
 
@@ -159,7 +169,7 @@ impl BlockReader {
             return Ok(block);
         }
         let block = file.block(id.1).await.map_err(corrupt)?;
-        self.cache.keep(id, block.clone());
+        self.cache.insert(id, block.clone());
         Ok(block)
     }
 }

@@ -164,7 +164,7 @@ impl Loader {
                 parts(&hints, RecordRevision::default(), PARTS_AHEAD.get(), move |stored| {
                     hint_file::load(&file, stored)
                 });
-            match self.enter(records, &mut last, is_cold).await {
+            match self.add_records(records, &mut last, is_cold).await {
                 Err(LoadError::Storage(error)) => {
                     let text = "hint file is unusable; reading the full data file instead, which \
                                 only slows startup";
@@ -179,7 +179,7 @@ impl Loader {
             let records = parts(file, last.unwrap_or_default(), PARTS_AHEAD.get(), |stored| {
                 Ok(Loaded::new(stored))
             });
-            self.enter(records, &mut last, is_cold).await?;
+            self.add_records(records, &mut last, is_cold).await?;
         }
         Ok(())
     }
@@ -206,7 +206,7 @@ impl Loader {
 
     /// Adds the records after `last` to the store, and advances `last`. With `is_cold`, their
     /// values stay on disk.
-    async fn enter(
+    async fn add_records(
         &mut self,
         parts: impl Stream<Item = Result<Vec<Loaded>, StorageError>>,
         last: &mut Option<RecordRevision>,

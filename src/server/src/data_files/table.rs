@@ -176,7 +176,7 @@ impl DataFileTable {
     }
 
     /// Replaces some data files by the open data file `id`, or by nothing. The old ones stay
-    /// readable until `close_others`.
+    /// readable until `close_unneeded`.
     ///
     /// `dropped` is the result of `droppable` at the start of the rewrite. Records that died later
     /// may have been copied, so they count as dead in the new file.
@@ -187,7 +187,7 @@ impl DataFileTable {
     }
 
     /// Closes all data files that the state does not need.
-    pub(crate) fn close_others(&self) {
+    pub(crate) fn close_unneeded(&self) {
         let mut inner = self.lock();
         let mut needed: BTreeSet<u64> =
             inner.current.files.iter().map(|file| file.meta.id).collect();
@@ -201,28 +201,31 @@ impl DataFileTable {
         self.reads.load(Ordering::Relaxed)
     }
 
-    /// Runs one attempt to read values while the caller holds the state lock. Afterwards `needs`
-    /// says which blocks were missing.
-    pub fn attempt<T>(&self, needs: &mut NeededBlocks, read: impl FnOnce() -> T) -> T {
-        self.blocks.attempt(needs, read)
+    /// Runs one attempt to read values while the caller holds the state lock. Afterwards
+    /// `needed_blocks` says which blocks were missing.
+    pub fn attempt<T>(&self, needed_blocks: &mut NeededBlocks, read: impl FnOnce() -> T) -> T {
+        self.blocks.attempt(needed_blocks, read)
     }
 
     /// Fetches the blocks that the last attempt missed. The caller must not hold the state lock.
-    pub async fn fetch(&self, needs: &mut NeededBlocks) {
-        self.blocks.fetch(needs, |id| self.get(id)).await;
+    pub async fn fetch(&self, needed_blocks: &mut NeededBlocks) {
+        self.blocks.fetch(needed_blocks, |id| self.get(id)).await;
     }
 
     /// Runs `read`, fetching any missing blocks from disk and retrying as needed. The read can
     /// still fail because of corruption. A successful read is never repeated, because it may have
     /// advanced a cursor.
-    pub(crate) async fn when_fetched<T>(&self, mut read: impl FnMut() -> Result<T>) -> Result<T> {
-        let mut needs = NeededBlocks::default();
+    pub(crate) async fn read_with_fetch<T>(
+        &self,
+        mut read: impl FnMut() -> Result<T>,
+    ) -> Result<T> {
+        let mut needed_blocks = NeededBlocks::default();
         loop {
-            let response = self.attempt(&mut needs, &mut read);
-            if response.is_ok() || !needs.has_missing_blocks() {
+            let response = self.attempt(&mut needed_blocks, &mut read);
+            if response.is_ok() || !needed_blocks.has_missing_blocks() {
                 return response;
             }
-            self.fetch(&mut needs).await;
+            self.fetch(&mut needed_blocks).await;
         }
     }
 
@@ -358,17 +361,17 @@ mod tests {
         store: &Store,
         last: i64,
     ) -> (Result<Vec<Bytes>>, usize) {
-        let mut needs = NeededBlocks::default();
+        let mut needed_blocks = NeededBlocks::default();
         let mut attempts = 0;
         loop {
             let value = |main| store.value_of(Revision::new(main, 0)).unwrap();
-            let values = table.attempt(&mut needs, || (2..=last).map(value).collect());
+            let values = table.attempt(&mut needed_blocks, || (2..=last).map(value).collect());
             attempts += 1;
             assert!(attempts < 100, "the read should complete");
-            if !needs.has_missing_blocks() {
+            if !needed_blocks.has_missing_blocks() {
                 return (values, attempts);
             }
-            table.fetch(&mut needs).await;
+            table.fetch(&mut needed_blocks).await;
         }
     }
 
@@ -417,7 +420,7 @@ mod tests {
         // Simulate a rewrite, which replaces the data file and relocates only on-disk values. Empty
         // values are never among them.
         table.set_current(&[]);
-        table.close_others();
+        table.close_unneeded();
         assert_eq!(value("key 2"), Bytes::new());
     }
 
@@ -477,11 +480,11 @@ mod tests {
         let is_open = || table.get(1).is_some();
         table.hold(1);
         table.replace(0..1, None, Droppable::default());
-        table.close_others();
+        table.close_unneeded();
         assert!(is_open());
 
         table.set_current(&[]);
-        table.close_others();
+        table.close_unneeded();
         assert!(!is_open());
     }
 }

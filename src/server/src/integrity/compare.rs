@@ -56,7 +56,7 @@ struct Comparison {
     responses: BTreeMap<NodeId, u64>,
     rounds: u32,
     /// The number of snapshots that had replaced the state when this comparison began.
-    swaps: u64,
+    install_count: u64,
 }
 
 /// State carried between comparison rounds.
@@ -105,19 +105,19 @@ impl StateChecker {
             return self.replace_lost().await;
         }
         // A member that is still joining does not know the voters yet.
-        let voters = self.state.known().map(|known| known.voters());
+        let voters = self.state.read_if_joined().map(|state| state.voters());
         let Some(voters) = voters else { return };
 
-        // Drop the comparison if a snapshot has replaced the state since it was chosen (`swaps`
-        // counts those), because its own hash describes the old state.
+        // Drop the comparison if a snapshot has replaced the state since it was chosen
+        // (`install_count` counts those), because its own hash describes the old state.
         if let Some(comparison) = self.progress.comparison.take()
-            && comparison.swaps == self.state.swaps()
+            && comparison.install_count == self.state.install_count()
         {
             self.compare(comparison, &voters).await;
         }
         // `compare` puts the comparison back if it wants to wait for more responses.
         if self.progress.comparison.is_none() {
-            self.progress.comparison = self.choose();
+            self.progress.comparison = self.next_comparison();
         }
     }
 
@@ -129,7 +129,7 @@ impl StateChecker {
 
         let is_corrupt = self.state.read().store.is_corrupt();
         // If a snapshot has replaced the state in the meantime, the responses are stale.
-        if comparison.swaps != self.state.swaps() {
+        if comparison.install_count != self.state.install_count() {
             return;
         }
         let own = if is_corrupt { None } else { Some(comparison.own) };
@@ -140,21 +140,25 @@ impl StateChecker {
         // its peers may have discarded their hashes for the current one.
         comparison.rounds += 1;
         let may_wait = comparison.rounds < ROUNDS_MAX && self.lifecycle.is_trusted();
-        if verdict == Verdict::Open && may_wait {
+        if verdict == Verdict::Inconclusive && may_wait {
             self.progress.comparison = Some(comparison);
         } else {
-            self.settle(verdict, comparison.index, voters).await;
+            self.finish_comparison(verdict, comparison.index, voters).await;
         }
     }
 
     /// Requests a peer's state after the local state was discarded. Periodically logs an error if
     /// no peer has a usable state.
     async fn replace_lost(&mut self) {
-        let me = self.context.settings.member_id;
+        let own_id = self.context.settings.member_id;
         let mut others: Vec<NodeId> =
             self.state.read().members.iter().map(|member| member.id).collect();
-        others.retain(|id| *id != me);
-        self.act_on(policy::Event::NothingToCompare(others.clone(), self.input()), &[]).await;
+        others.retain(|id| *id != own_id);
+        self.apply_policy(
+            policy::Event::NothingToCompare(others.clone(), self.policy_input()),
+            &[],
+        )
+        .await;
 
         self.progress.lost_rounds += 1;
         if self.progress.lost_rounds.is_multiple_of(LOST_CHECK_ROUNDS)
@@ -183,15 +187,15 @@ impl StateChecker {
 
     /// The next comparison. Returns `None` if no hash is recorded yet, or if the state is trusted
     /// and has not changed since the last successful comparison.
-    fn choose(&self) -> Option<Comparison> {
-        let swaps = self.state.swaps();
+    fn next_comparison(&self) -> Option<Comparison> {
+        let install_count = self.state.install_count();
         let hashes = self.state.hashes();
-        let index = hashes.agreed_index(self.progress.compared_at)?;
+        let index = hashes.comparison_index(self.progress.compared_at)?;
         let own = hashes.at(index)?;
         if index == self.progress.consistent_at && self.lifecycle.is_trusted() {
             return None;
         }
-        Some(Comparison { index, own, responses: BTreeMap::new(), rounds: 0, swaps })
+        Some(Comparison { index, own, responses: BTreeMap::new(), rounds: 0, install_count })
     }
 
     /// Asks all voters that have not responded yet, in parallel.
@@ -211,7 +215,7 @@ impl StateChecker {
     }
 
     /// Logs the final verdict of a comparison, and passes it to the policy.
-    async fn settle(&mut self, verdict: Verdict, index: Index, voters: &[NodeId]) {
+    async fn finish_comparison(&mut self, verdict: Verdict, index: Index, voters: &[NodeId]) {
         match verdict {
             Verdict::Consistent => self.progress.consistent_at = index,
             Verdict::Corrupt(_) => {
@@ -229,13 +233,13 @@ impl StateChecker {
                      directories, and see docs/runbooks/corruption.md"
                 );
             }
-            Verdict::Open => {}
+            Verdict::Inconclusive => {}
         }
-        self.act_on(policy::Event::Compared(verdict, self.input()), voters).await;
+        self.apply_policy(policy::Event::Compared(verdict, self.policy_input()), voters).await;
     }
 
     /// The current leadership and rebuild status, for the policy.
-    fn input(&self) -> PolicyInput {
+    fn policy_input(&self) -> PolicyInput {
         let view = self.status.view();
         let is_rebuild_queued = self.rebuilds.capacity() == 0;
         PolicyInput { leader: view.leader, is_leader: view.is_leader, is_rebuild_queued }
@@ -243,7 +247,7 @@ impl StateChecker {
 
     /// Executes the policy's decision. `voters` are the members whose hashes were compared. A
     /// closed channel means that the server is shutting down.
-    async fn act_on(&self, event: policy::Event, voters: &[NodeId]) {
+    async fn apply_policy(&self, event: policy::Event, voters: &[NodeId]) {
         let Some(action) = self.quarantine.report(event) else { return };
         match action {
             Action::TransferLeadership(target) => {
@@ -284,7 +288,7 @@ impl StateChecker {
         };
         is_current
             && self.lifecycle.member_state().rules().raises_alarms
-            && self.state.known().is_some_and(|known| known.voters() == voters)
+            && self.state.read_if_joined().is_some_and(|state| state.voters() == voters)
     }
 
     /// Raises the CORRUPT alarm for the whole cluster, with member ID 0, as in etcd.

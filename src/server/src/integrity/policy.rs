@@ -19,7 +19,7 @@ use detcd_raft::NodeId;
 use std::collections::BTreeMap;
 
 /// The leadership transfer target that lets the Raft core choose the most up-to-date member.
-const ANYBODY: NodeId = 0;
+const BEST_TRANSFEREE: NodeId = 0;
 
 /// The trust level of a member's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,14 +79,14 @@ pub(crate) enum Verdict {
     /// No state can reach a majority, regardless of the missing responses.
     NoMajority,
     /// Too few members have responded.
-    Open,
+    Inconclusive,
 }
 
 /// Judges this member's state by the voters' hashes at one index. `own` is this member's hash, or
 /// `None` if its state is known to be corrupt.
 pub(crate) fn verdict_of(
     voters: &[NodeId],
-    me: NodeId,
+    own_id: NodeId,
     own: Option<u64>,
     responses: &BTreeMap<NodeId, u64>,
 ) -> Verdict {
@@ -96,11 +96,11 @@ pub(crate) fn verdict_of(
     let mut unknown = 0;
     let mut groups: BTreeMap<u64, Vec<NodeId>> = BTreeMap::new();
     for voter in voters {
-        let hash = if *voter == me { own } else { responses.get(voter).copied() };
+        let hash = if *voter == own_id { own } else { responses.get(voter).copied() };
         match hash {
             Some(hash) => groups.entry(hash).or_default().push(*voter),
             // A corrupt local state is not a missing response: it can never join a majority.
-            None if *voter == me => {}
+            None if *voter == own_id => {}
             None => unknown += 1,
         }
     }
@@ -114,7 +114,7 @@ pub(crate) fn verdict_of(
 
     // The voters that have not responded may still give the largest group a majority.
     let largest = groups.values().map(Vec::len).max().unwrap_or(0);
-    if largest + unknown >= majority { Verdict::Open } else { Verdict::NoMajority }
+    if largest + unknown >= majority { Verdict::Inconclusive } else { Verdict::NoMajority }
 }
 
 /// Decides whether this member's state is trusted, and how to repair it if not.
@@ -166,7 +166,7 @@ impl Policy {
         match event {
             // Ignore late findings about a state that has been discarded since.
             Event::Compared(..) | Event::MemoryCorrupt if is_lost => {}
-            Event::Compared(verdict, input) => action = self.compared(verdict, input),
+            Event::Compared(verdict, input) => action = self.handle_verdict(verdict, input),
             Event::NothingToCompare(others, input) if is_lost => {
                 action = self.replace_lost(&others, input);
             }
@@ -192,7 +192,7 @@ impl Policy {
     }
 
     /// Acts on the verdict of a hash comparison. Repairs rotate among the members of the majority.
-    fn compared(&mut self, verdict: Verdict, input: PolicyInput) -> Option<Action> {
+    fn handle_verdict(&mut self, verdict: Verdict, input: PolicyInput) -> Option<Action> {
         match verdict {
             Verdict::Consistent => {
                 self.state = DataState::Trusted;
@@ -205,10 +205,10 @@ impl Policy {
             Verdict::NoMajority => Some(Action::RaiseAlarm),
             // The members that have not responded may lag and need a checkpoint from their leader,
             // but a quarantined leader sends none.
-            Verdict::Open if self.state == DataState::Quarantined && input.is_leader => {
-                Some(Action::TransferLeadership(ANYBODY))
+            Verdict::Inconclusive if self.state == DataState::Quarantined && input.is_leader => {
+                Some(Action::TransferLeadership(BEST_TRANSFEREE))
             }
-            Verdict::Open => None,
+            Verdict::Inconclusive => None,
         }
     }
 
@@ -266,10 +266,10 @@ mod tests {
         assert_eq!(verdict(5, own, &responses), Verdict::Corrupt(vec![2, 3, 5]));
 
         // The missing responses could still form a majority.
-        assert_eq!(verdict(3, own, &[]), Verdict::Open);
-        assert_eq!(verdict(3, own, &[(2, 8)]), Verdict::Open);
-        assert_eq!(verdict(5, own, &[(2, 8), (3, 8), (4, 7)]), Verdict::Open);
-        assert_eq!(verdict(5, own, &[(2, 8), (3, 8), (4, 9)]), Verdict::Open);
+        assert_eq!(verdict(3, own, &[]), Verdict::Inconclusive);
+        assert_eq!(verdict(3, own, &[(2, 8)]), Verdict::Inconclusive);
+        assert_eq!(verdict(5, own, &[(2, 8), (3, 8), (4, 7)]), Verdict::Inconclusive);
+        assert_eq!(verdict(5, own, &[(2, 8), (3, 8), (4, 9)]), Verdict::Inconclusive);
 
         // No hash can reach a majority.
         assert_eq!(verdict(2, own, &[(2, 8)]), Verdict::NoMajority);
@@ -280,7 +280,7 @@ mod tests {
     #[test]
     fn known_corrupt_member_does_not_count_toward_a_majority() {
         assert_eq!(verdict(1, None, &[]), Verdict::NoMajority);
-        assert_eq!(verdict(3, None, &[(2, 7)]), Verdict::Open);
+        assert_eq!(verdict(3, None, &[(2, 7)]), Verdict::Inconclusive);
         assert_eq!(verdict(3, None, &[(2, 7), (3, 7)]), Verdict::Corrupt(vec![2, 3]));
         assert_eq!(verdict(3, None, &[(2, 7), (3, 8)]), Verdict::NoMajority);
     }
@@ -295,7 +295,10 @@ mod tests {
         };
         assert_eq!(verdict(7, 7), Verdict::Consistent);
         assert_eq!(verdict(7, 8), Verdict::Corrupt(vec![2, 3]));
-        assert_eq!(verdict_of(&voters, 1, Some(7), &BTreeMap::from([(2, 7)])), Verdict::Open);
+        assert_eq!(
+            verdict_of(&voters, 1, Some(7), &BTreeMap::from([(2, 7)])),
+            Verdict::Inconclusive
+        );
     }
 
     #[derive(goldenscript::Command)]

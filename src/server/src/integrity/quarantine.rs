@@ -75,7 +75,7 @@ impl Quarantine {
 
     /// Stops using a corrupt state until a peer's state is installed.
     pub(crate) fn discard_state(&self) {
-        self.repairs.write().lose();
+        self.repairs.write().mark_lost();
         self.report(Event::ValueLost);
     }
 
@@ -94,14 +94,14 @@ impl Quarantine {
     /// Rehashes every in-memory value, in steps that release the state lock. A mismatch is mixed
     /// into the state hash, so that peers see it, and quarantines this member.
     pub(crate) async fn recheck_once(&self) {
-        // `swaps` counts installed snapshots. If it changes, the scanned state has been replaced
-        // and the result is meaningless.
-        let swaps = self.state.swaps();
+        // `install_count` counts installed snapshots. If it changes, the scanned state has been
+        // replaced and the result is meaningless.
+        let install_count = self.state.install_count();
         let mut recheck = Recheck::default();
         let corruption = loop {
             let result = {
                 let state = self.state.read();
-                if self.state.swaps() != swaps {
+                if self.state.install_count() != install_count {
                     return;
                 }
                 recheck.step(&state.store, STEP_RECORDS.get())
@@ -116,7 +116,7 @@ impl Quarantine {
 
         {
             let mut state = self.repairs.write();
-            if self.state.swaps() != swaps {
+            if self.state.install_count() != install_count {
                 return;
             }
             // Store 0 too, because it clears the result of an earlier check.

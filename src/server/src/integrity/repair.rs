@@ -73,7 +73,7 @@ impl Repairer {
             let mut missing_values = 0;
             let mut compacted_everywhere = None;
             for file in corrupt {
-                let missing = self.heal(file).await;
+                let missing = self.repair_file(file).await;
                 missing_values += missing.values;
                 compacted_everywhere = compacted_everywhere.or(missing.compacted_everywhere);
             }
@@ -112,9 +112,9 @@ impl Repairer {
     /// Discards the state because the applier needs a value that no member has. A single-member
     /// cluster has no other state to fetch, so it stops instead.
     fn discard_state(&self, corruption: StorageError) {
-        let me = self.context.settings.member_id;
-        if self.state.read().members.iter().all(|member| member.id == me) {
-            self.lifecycle.stop(StopReason::Disk(alone(corruption).to_string()));
+        let own_id = self.context.settings.member_id;
+        if self.state.read().members.iter().all(|member| member.id == own_id) {
+            self.lifecycle.stop(StopReason::Disk(unrepairable_error(corruption).to_string()));
             return;
         }
 
@@ -126,26 +126,26 @@ impl Repairer {
     }
 
     /// Fetches the unreadable values of one data file, and returns what is still missing.
-    async fn heal(&self, id: u64) -> Missing {
+    async fn repair_file(&self, id: u64) -> MissingValues {
         // A file that was closed in the meantime no longer belongs to the state.
         let Some(file) = self.files.get(id) else {
             self.files.corruption.forget(id);
-            return Missing { values: 0, compacted_everywhere: None };
+            return MissingValues { values: 0, compacted_everywhere: None };
         };
-        let (mut wanted, error) = self.unreadable(&file).await;
-        let unreadable_count = wanted.len();
+        let (mut lost_values, error) = self.unreadable_values(&file).await;
+        let unreadable_count = lost_values.len();
 
-        let me = self.context.settings.member_id;
+        let own_id = self.context.settings.member_id;
         let mut others: Vec<NodeId> =
             self.state.read().members.iter().map(|member| member.id).collect();
-        others.retain(|id| *id != me);
+        others.retain(|id| *id != own_id);
         for other in &others {
-            if !wanted.is_empty() {
-                wanted = self.fetch(*other, wanted).await;
+            if !lost_values.is_empty() {
+                lost_values = self.fetch(*other, lost_values).await;
             }
         }
 
-        let values = unreadable_count - wanted.len();
+        let values = unreadable_count - lost_values.len();
         self.context.metrics.repaired_values_total.inc_by(values as u64);
         if values > 0 {
             tracing::warn!(
@@ -155,22 +155,25 @@ impl Repairer {
             );
             self.context.recorder.record(&recorder::Event::ValuesRepaired { file: id, values });
         }
-        if wanted.is_empty() {
+        if lost_values.is_empty() {
             self.files.corruption.healed(id);
         }
 
         // A value is lost for good only if every peer has compacted it. One that did not respond
         // may still have it.
-        let is_lost = wanted.iter().any(|value| value.compacted_by_count == others.len());
-        Missing { values: wanted.len(), compacted_everywhere: if is_lost { error } else { None } }
+        let is_lost = lost_values.iter().any(|value| value.compacted_by_count == others.len());
+        MissingValues {
+            values: lost_values.len(),
+            compacted_everywhere: if is_lost { error } else { None },
+        }
     }
 
     /// The values of a data file that can't be read, and the first error.
-    async fn unreadable(&self, file: &DataFile) -> (Vec<LostValue>, Option<StorageError>) {
+    async fn unreadable_values(&self, file: &DataFile) -> (Vec<LostValue>, Option<StorageError>) {
         let DataFileMeta { id, first, last, .. } = *file.meta();
         let from = Revision::new(first.main, first.sub);
         let mut export = Export::new(from, last.main, NOTHING_COMPACTED);
-        let mut wanted = Vec::new();
+        let mut lost_values = Vec::new();
         let mut first_error = None;
         let mut read_ahead = ReadAhead::default();
 
@@ -184,24 +187,25 @@ impl Repairer {
                     && let Err(error) =
                         file.value_in_sequence(to_position(location), &mut read_ahead).await
                 {
-                    wanted.push(LostValue { revision: record.revision, compacted_by_count: 0 });
+                    lost_values
+                        .push(LostValue { revision: record.revision, compacted_by_count: 0 });
                     first_error.get_or_insert(error);
                 }
             }
             yield_now().await;
         }
-        (wanted, first_error)
+        (lost_values, first_error)
     }
 
     /// Fetches values from a peer and accepts those that match their digests. Returns the rest.
-    async fn fetch(&self, from: NodeId, mut wanted: Vec<LostValue>) -> Vec<LostValue> {
-        let Some(peer) = self.peers.get(from) else { return wanted };
-        let Some(mut client) = peer.transfer_client() else { return wanted };
+    async fn fetch(&self, from: NodeId, mut lost_values: Vec<LostValue>) -> Vec<LostValue> {
+        let Some(peer) = self.peers.get(from) else { return lost_values };
+        let Some(mut client) = peer.transfer_client() else { return lost_values };
 
         let mut missing = Vec::new();
-        while !wanted.is_empty() {
-            let asked = &wanted[..wanted.len().min(VALUES_PER_REQUEST_MAX.get())];
-            let revisions = asked.iter().map(LostValue::record_revision).collect();
+        while !lost_values.is_empty() {
+            let batch = &lost_values[..lost_values.len().min(VALUES_PER_REQUEST_MAX.get())];
+            let revisions = batch.iter().map(LostValue::record_revision).collect();
             let request = FetchValuesRequest { header: Some(peer.header()), revisions };
             let response = tokio::select! {
                 biased;
@@ -215,26 +219,26 @@ impl Repairer {
             }
 
             // A response has a size limit, so it may cover only the first values of the request.
-            let responded = values.len().min(asked.len());
+            let responded = values.len().min(batch.len());
             let mut state = self.repairs.write();
-            for (value, fetched) in wanted.drain(..responded).zip(&values) {
-                if !fetched.found || !state.heal(value.revision, &fetched.value) {
+            for (value, fetched) in lost_values.drain(..responded).zip(&values) {
+                if !fetched.found || !state.repair_value(value.revision, &fetched.value) {
                     let compacted_by_count =
                         value.compacted_by_count + usize::from(fetched.compacted);
                     missing.push(LostValue { compacted_by_count, ..value });
                 }
             }
         }
-        if wanted.is_empty() {
+        if lost_values.is_empty() {
             peer.transfer_succeeded();
         }
-        missing.append(&mut wanted);
+        missing.append(&mut lost_values);
         missing
     }
 }
 
 /// The values that could not be fetched.
-struct Missing {
+struct MissingValues {
     values: usize,
     /// The read error, if every other member has compacted one of the values.
     compacted_everywhere: Option<StorageError>,
@@ -262,8 +266,8 @@ pub(crate) async fn values(
     let mut values = Vec::new();
     let mut bytes = 0;
     for revision in revisions {
-        let wanted = Revision::new(revision.main, revision.sub);
-        let read = files.when_fetched(|| state.read().store.value_of(wanted).transpose()).await;
+        let target = Revision::new(revision.main, revision.sub);
+        let read = files.read_with_fetch(|| state.read().store.value_of(target).transpose()).await;
         let fetched = match read {
             Ok(Some(value)) => FetchedValue { found: true, value, compacted: false },
             // The record is compacted, unless this member has not reached its revision yet.
@@ -285,7 +289,7 @@ pub(crate) async fn values(
 }
 
 /// The error for corruption that no other member can repair.
-pub(crate) fn alone(corruption: StorageError) -> StorageError {
+pub(crate) fn unrepairable_error(corruption: StorageError) -> StorageError {
     match corruption {
         StorageError::Corrupt { path, offset, detail } => {
             let detail = format!("{detail}, and there is no other member to recover from");

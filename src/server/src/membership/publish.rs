@@ -121,7 +121,7 @@ impl Publisher {
     async fn publish(&self) {
         let lacks_version = self.state.read().members.cluster_version().is_empty();
         if lacks_version && self.status.view().is_leader {
-            let feature_version = self.proposer.feature_versions.known_to_all().await;
+            let feature_version = self.proposer.feature_versions.supported_by_all().await;
             let version = ClusterVersion { version: CLUSTER_VERSION.to_string(), feature_version };
             // If this fails, the caller's loop tries again.
             let _again = self.proposer.propose_own(Op::ClusterVersion(version)).await;

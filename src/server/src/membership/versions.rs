@@ -26,7 +26,11 @@ const INTERVAL: Duration = Duration::from_secs(4);
 
 /// The cluster version that should be set: the target of a downgrade, or else the lowest version of
 /// the members once all are known.
-fn wanted(current: Version, target: Option<Version>, versions: &[Option<Version>]) -> Version {
+fn target_cluster_version(
+    current: Version,
+    target: Option<Version>,
+    versions: &[Option<Version>],
+) -> Version {
     if let Some(target) = target {
         return target.min(current);
     }
@@ -89,7 +93,7 @@ impl VersionMonitor {
             let target = members.downgrade_target().and_then(Version::parse);
             // If there is no cluster version yet, `publish` sets the first one.
             let Some(current) = Version::parse(members.cluster_version()) else { return };
-            (current, wanted(current, target, &versions))
+            (current, target_cluster_version(current, target, &versions))
         };
         if wanted == current {
             return;
@@ -140,14 +144,14 @@ mod tests {
         let new = version("3.6");
 
         // The version rises once all members are known to be upgraded.
-        assert_eq!(wanted(old, None, &[Some(new), Some(new)]), new);
-        assert_eq!(wanted(old, None, &[Some(new), Some(old)]), old);
-        assert_eq!(wanted(old, None, &[Some(new), None]), old);
+        assert_eq!(target_cluster_version(old, None, &[Some(new), Some(new)]), new);
+        assert_eq!(target_cluster_version(old, None, &[Some(new), Some(old)]), old);
+        assert_eq!(target_cluster_version(old, None, &[Some(new), None]), old);
 
         // An old member does not lower it, but a downgrade does.
-        assert_eq!(wanted(new, None, &[Some(new), Some(old)]), new);
+        assert_eq!(target_cluster_version(new, None, &[Some(new), Some(old)]), new);
         let downgrade = Some(old);
-        assert_eq!(wanted(new, downgrade, &[Some(new)]), old);
-        assert_eq!(wanted(old, downgrade, &[Some(new)]), old);
+        assert_eq!(target_cluster_version(new, downgrade, &[Some(new)]), old);
+        assert_eq!(target_cluster_version(old, downgrade, &[Some(new)]), old);
     }
 }

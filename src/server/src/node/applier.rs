@@ -2,7 +2,7 @@
 
 use super::{apply_metrics, member_log};
 use crate::authenticator::Authenticator;
-use crate::consensus::{Event, Installed, PendingTable, RaftStatus, Swap};
+use crate::consensus::{Event, Installed, PendingTable, RaftStatus, Replacement};
 use crate::context::Context;
 use crate::data_files::block_reader::NeededBlocks;
 use crate::data_files::table::DataFileTable;
@@ -11,13 +11,13 @@ use crate::integrity::quarantine::Quarantine;
 use crate::lifecycle::{Lifecycle, RequestPolicy, StopReason};
 use crate::pacing::CheckpointSchedule;
 use crate::space::Space;
-use crate::state::{FullAccess, Removal, State, Watchers, Writer};
+use crate::state::{FullAccess, State, SweepProgress, Watchers, Writer};
 use detcd_env::Threshold;
 use detcd_env::{recorder, yield_now};
 use detcd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use detcd_proto::{Error, Result, raftpb};
 use detcd_raft::{Entry, EntryKind, Index};
-use detcd_state::apply::{Applying, AuthEvent, LeaseEvent, Outcome, Response, StateMachine};
+use detcd_state::apply::{ApplyingEntry, AuthEvent, LeaseEvent, Outcome, Response, StateMachine};
 use detcd_state::mvcc::{Change, PendingResponse};
 use detcd_state::work::charge;
 use std::collections::VecDeque;
@@ -32,7 +32,7 @@ const CHUNK_ENTRIES: Threshold = Threshold::new("applier/chunk-entries", 64, 1);
 /// A job for the state machine. Jobs run in order.
 pub(crate) enum ApplyJob {
     Entries(Vec<Entry>),
-    Install(Box<Swap>),
+    Install(Box<Replacement>),
 }
 
 /// The only task that can change the replicated state.
@@ -54,7 +54,7 @@ pub(crate) struct Applier {
     pub(crate) space: Arc<Space>,
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) watchers: Arc<Watchers>,
-    pub(crate) removal: Arc<Removal>,
+    pub(crate) sweep_progress: Arc<SweepProgress>,
     pub(crate) checkpoints: Arc<CheckpointSchedule>,
     pub(crate) files: Arc<DataFileTable>,
 }
@@ -69,8 +69,8 @@ impl Applier {
                 ApplyJob::Entries(entries) => {
                     self.apply_all(&entries, &mut jobs, &mut baseline_bytes).await
                 }
-                ApplyJob::Install(swap) => {
-                    let installed = self.install(*swap);
+                ApplyJob::Install(replacement) => {
+                    let installed = self.install(*replacement);
                     self.inbox.send(Event::Installed(installed)).await.is_ok()
                 }
             };
@@ -89,7 +89,7 @@ impl Applier {
         baseline_bytes: &mut usize,
     ) -> bool {
         let mut partly_applied = None;
-        let mut needs = NeededBlocks::default();
+        let mut needed_blocks = NeededBlocks::default();
         let last_index = entries.last().map(|entry| entry.index);
         for chunk in entries.chunks(CHUNK_ENTRIES.get()) {
             let mut remaining = chunk;
@@ -99,14 +99,15 @@ impl Applier {
                 // Read this before the attempt, so that a repair that ends in between is not
                 // missed.
                 let repair_round = self.files.corruption.round();
-                let ChunkResult { applied_count, conf_changes, lacks_value, value_bytes } = self
-                    .files
-                    .attempt(&mut needs, || self.apply_chunk(remaining, &mut partly_applied));
+                let ChunkResult { applied_count, conf_changes, is_blocked_on_value, value_bytes } =
+                    self.files.attempt(&mut needed_blocks, || {
+                        self.apply_chunk(remaining, &mut partly_applied)
+                    });
                 let (applied, rest) = remaining.split_at(applied_count);
                 remaining = rest;
 
                 if let Some(index) = applied.last().map(|entry| entry.index) {
-                    needs.release();
+                    needed_blocks.release();
                     // The values may be larger than the entries: a short put with `ignore_value`
                     // copies the old value into memory.
                     let bytes = applied.iter().map(|entry| entry.data.len() as u64).sum();
@@ -118,14 +119,14 @@ impl Applier {
 
                 // If the next entry needs a value that is not in memory, read the value from disk
                 // or wait for it to be repaired.
-                let has_snapshot_arrived = if !lacks_value {
-                    needs.release();
+                let has_snapshot_arrived = if !is_blocked_on_value {
+                    needed_blocks.release();
                     false
-                } else if needs.has_missing_blocks() {
-                    self.fetch(&mut needs, jobs).await
+                } else if needed_blocks.has_missing_blocks() {
+                    self.fetch(&mut needed_blocks, jobs).await
                 } else {
                     // Forget the failed block, because it may be readable the next time.
-                    needs.release();
+                    needed_blocks.release();
                     self.wait_for_value(&remaining[0], repair_round, jobs).await
                 };
                 if has_snapshot_arrived {
@@ -170,7 +171,9 @@ impl Applier {
         let key_bytes = self.state.read().key_memory_bytes();
         if should_await_compaction(key_bytes, *baseline_bytes, quota_bytes) {
             let compacted = self.state.read().store.compact_revision();
-            clock.within(settings.request_timeout(), self.removal.wait_done(compacted)).await;
+            clock
+                .within(settings.request_timeout(), self.sweep_progress.wait_done(compacted))
+                .await;
             *baseline_bytes = self.state.read().key_memory_bytes();
         }
     }
@@ -197,11 +200,11 @@ impl Applier {
 
     /// Reads the values that an entry needs from the disk. Returns true if a snapshot is to be
     /// installed instead.
-    async fn fetch(&self, needs: &mut NeededBlocks, jobs: &mut Jobs) -> bool {
+    async fn fetch(&self, needed_blocks: &mut NeededBlocks, jobs: &mut Jobs) -> bool {
         tokio::select! {
             biased;
-            () = jobs.install_arrived() => true,
-            () = self.files.fetch(needs) => false,
+            () = jobs.wait_for_install() => true,
+            () = self.files.fetch(needed_blocks) => false,
         }
     }
 
@@ -218,7 +221,7 @@ impl Applier {
         let until = self.context.clock.now() + self.context.settings.election_timeout;
         let has_snapshot_arrived = tokio::select! {
             biased;
-            () = jobs.install_arrived() => true,
+            () = jobs.wait_for_install() => true,
             () = self.files.repaired_since(round, &*self.context.clock, until) => false,
         };
         if has_snapshot_arrived {
@@ -228,8 +231,8 @@ impl Applier {
     }
 
     /// Replaces the state machine with a snapshot. Watchers resume from the snapshot's history.
-    fn install(&self, swap: Swap) -> Installed {
-        let Swap { state: new, files, done } = swap;
+    fn install(&self, replacement: Replacement) -> Installed {
+        let Replacement { state: new, files, done } = replacement;
         // The simulator converts the state's work counter into time spent holding the state lock.
         // The snapshot was loaded without the lock, so discard that work.
         new.take_work();
@@ -282,8 +285,8 @@ impl Applier {
         drop(old_state);
 
         self.quarantine.report(policy::Event::Installed);
-        self.removal.done(compacted);
-        self.removal.wake();
+        self.sweep_progress.mark_done(compacted);
+        self.sweep_progress.wake();
         self.watchers.wake();
         self.publish_applied(applied.index, 0);
         Installed { applied, conf_state, members, done }
@@ -292,7 +295,11 @@ impl Applier {
     /// Applies entries from `chunk` under the state lock, until the key budget is used up or an
     /// entry needs an unreadable value. An entry that touches many keys needs several calls, and
     /// `partly_applied` carries its progress between them.
-    fn apply_chunk(&self, chunk: &[Entry], partly_applied: &mut Option<Applying>) -> ChunkResult {
+    fn apply_chunk(
+        &self,
+        chunk: &[Entry],
+        partly_applied: &mut Option<ApplyingEntry>,
+    ) -> ChunkResult {
         let now = self.context.clock.now().since_start();
         let mut state = self.writer.write();
         let mut hashes = self.state.hashes();
@@ -302,7 +309,7 @@ impl Applier {
         // A lost state (one discarded as corrupt) applies nothing. Reporting a missing value makes
         // the caller wait for a repair or, in this case, for the snapshot that replaces the state.
         let chunk = if state.is_lost() { &[] } else { chunk };
-        let mut lacks_value = state.is_lost();
+        let mut is_blocked_on_value = state.is_lost();
 
         let mut applied_count = 0;
         let mut conf_changes = Vec::new();
@@ -324,7 +331,7 @@ impl Applier {
                 // The only error is `Unreadable`: the entry needs a value that must first be read
                 // from disk or repaired. The caller does that and retries.
                 Err(_) => {
-                    lacks_value = true;
+                    is_blocked_on_value = true;
                     break;
                 }
             };
@@ -370,12 +377,12 @@ impl Applier {
         if let Some(last) = chunk[..applied_count].last() {
             self.context.metrics.proposals_applied_total.set(last.index as i64);
         }
-        ChunkResult { applied_count, conf_changes, lacks_value, value_bytes }
+        ChunkResult { applied_count, conf_changes, is_blocked_on_value, value_bytes }
     }
 
     /// Starts applying an entry. If the entry is not understood, stops the member and returns
     /// `None`, because skipping it would make the member diverge.
-    fn begin(&self, entry: &Entry, state: &StateMachine, now: Duration) -> Option<Applying> {
+    fn begin(&self, entry: &Entry, state: &StateMachine, now: Duration) -> Option<ApplyingEntry> {
         let Entry { index, term, .. } = *entry;
         let checksum = crc32c::crc32c(&entry.data);
         self.context.recorder.record(&recorder::Event::Committed { index, term, checksum });
@@ -455,7 +462,7 @@ impl Applier {
             charge(budget, self.watchers.publish(&outcome.revisions));
         }
         if outcome.compacted {
-            self.removal.wake();
+            self.sweep_progress.wake();
             self.watchers.wake();
         }
         if let Some(fact) = &outcome.auth {
@@ -500,7 +507,7 @@ impl Applier {
     /// happen before any further response or event is sent.
     fn handle_auth_change(&self, fact: &AuthEvent, state: &StateMachine, budget: &mut usize) {
         match fact {
-            AuthEvent::SignedIn { user, token, issued_at_ms } => {
+            AuthEvent::TokenIssued { user, token, issued_at_ms } => {
                 // An issue time of 0 means that the entry has none. Treat its token as new.
                 let age = match Duration::from_millis(*issued_at_ms) {
                     Duration::ZERO => Duration::ZERO,
@@ -510,7 +517,7 @@ impl Applier {
                 // A login changes no permissions.
                 return;
             }
-            AuthEvent::SignedOut(user) => self.authenticator.tokens.revoke_user(user),
+            AuthEvent::TokensRevoked(user) => self.authenticator.tokens.revoke_user(user),
             AuthEvent::Disabled => self.authenticator.tokens.revoke_all(state.auth.revision()),
             AuthEvent::Changed => {}
         }
@@ -543,7 +550,7 @@ impl Jobs {
 
     /// Completes once a snapshot is queued for installation. Entries queued before the snapshot are
     /// dropped, because it includes them.
-    async fn install_arrived(&mut self) {
+    async fn wait_for_install(&mut self) {
         loop {
             let install = self.waiting.iter().position(|job| matches!(job, ApplyJob::Install(_)));
             if let Some(position) = install {
@@ -566,7 +573,7 @@ struct ChunkResult {
     /// The membership changes among them.
     conf_changes: Vec<raftpb::ConfChange>,
     /// The next entry needs a value that can't be read now, or the whole state is lost.
-    lacks_value: bool,
+    is_blocked_on_value: bool,
     /// The memory used by the values written.
     value_bytes: u64,
 }
@@ -608,8 +615,8 @@ fn begin_response(response: &mut PendingResponse, state: &mut StateMachine, budg
         response.pin(&state.store);
     }
     // Cache the creation order of the keys just read, which speeds up locks and elections.
-    for creations in response.take_creations() {
-        state.store.keep_queue(creations);
+    for order in response.take_creation_orders() {
+        state.store.cache_queue(order);
     }
 }
 

@@ -42,7 +42,7 @@ impl Node {
             match propose(&mut self.core, &self.handles, peers, self.membership, change, identity) {
                 Ok(()) => {
                     let data = request::encode_conf_change(change);
-                    self.handles.pending.lock().sent(id, self.core.term(), data, false);
+                    self.handles.pending.lock().record_sent(id, self.core.term(), data, false);
                     self.handles.context.recorder.record(&recorder::Event::ChangeProposed {
                         index: self.core.last_index(),
                         term: self.core.term(),
@@ -92,7 +92,7 @@ fn propose(
 
 /// Checks that the caller is an administrator.
 fn authorize(handles: &NodeHandles, identity: &Identity) -> Result<()> {
-    let state = handles.state.known().ok_or(Error::NotLeader)?;
+    let state = handles.state.read_if_joined().ok_or(Error::NotLeader)?;
     // A leader with corrupt data can't tell who is permitted, and will soon transfer leadership.
     if handles.lifecycle.is_quarantined() {
         return Err(Error::NotLeader);

@@ -204,7 +204,7 @@ impl HealthMonitor {
             can_lead: is_serving && !space.lacks_space() && !is_disk_hanging,
             is_disk_hanging,
             disk_wait_ms: self.hangs.recent_wait().as_millis() as u64,
-            reached: self.handles.peers.reached(self.shortest_timeout),
+            reached: self.handles.peers.reached_members(self.shortest_timeout),
             voters: core.conf_state().voters.iter().copied().collect(),
             cooldown_ms: (self.own_cooldown_end.max(now) - now).as_millis() as u64,
         });

@@ -5,7 +5,7 @@ use crate::lifecycle::{Lifecycle, StopReason};
 use crate::space::Space;
 use detcd_env::Disk;
 use detcd_raft::Index;
-use detcd_storage::{Detached, Salvage, StorageError};
+use detcd_storage::{DetachedSegments, Salvage, StorageError};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::path::PathBuf;
@@ -13,19 +13,19 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-type Removal = BoxFuture<'static, Result<(), StorageError>>;
+type RemoveSegments = BoxFuture<'static, Result<(), StorageError>>;
 
 /// Owns the task that deletes segments. The task is aborted on drop, so that it never deletes the
 /// files of a member restarted in the same directory.
 pub(crate) struct LogRemover {
-    queue: mpsc::UnboundedSender<Removal>,
+    queue: mpsc::UnboundedSender<RemoveSegments>,
     task: JoinHandle<()>,
     space: Arc<Space>,
 }
 
 impl LogRemover {
     pub(crate) fn start(lifecycle: Arc<Lifecycle>, space: Arc<Space>) -> LogRemover {
-        let (queue, mut removals) = mpsc::unbounded_channel::<Removal>();
+        let (queue, mut removals) = mpsc::unbounded_channel::<RemoveSegments>();
         let task = tokio::spawn(async move {
             while let Some(removal) = removals.recv().await {
                 if let Err(error) = removal.await {
@@ -39,7 +39,7 @@ impl LogRemover {
 
     /// Queues segments to be deleted. Once they are gone, `up_to` is published as
     /// `Space::log_released`, for tasks that wait for the space.
-    pub(crate) fn remove(&self, up_to: Option<Index>, segments: Detached) {
+    pub(crate) fn remove(&self, up_to: Option<Index>, segments: DetachedSegments) {
         let space = self.space.clone();
         let removal = async move {
             segments.remove().await?;

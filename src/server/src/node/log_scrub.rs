@@ -78,14 +78,14 @@ impl LogScrubber {
             .disk
             .open_to_read(path)
             .await
-            .map_err(|error| StorageError::reading(path, 0, error))?;
+            .map_err(|error| StorageError::from_read(path, 0, error))?;
 
         let mut crc = 0;
         for offset in (0..extent.bytes).step_by(READ_BYTES.get()) {
             let length = (extent.bytes - offset).min(READ_BYTES.get() as u64);
             match file.read_uncached(offset, length as usize).await {
                 Ok(bytes) => crc = crc32c::crc32c_append(crc, &bytes),
-                Err(error) => return Err(StorageError::reading(path, offset, error)),
+                Err(error) => return Err(StorageError::from_read(path, offset, error)),
             }
             self.context.metrics.scrub_bytes_total.inc_by(length);
             self.context.clock.sleep(Duration::from_secs_f64(length as f64 / rate as f64)).await;

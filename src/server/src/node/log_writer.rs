@@ -147,7 +147,7 @@ impl LogWriter {
 
     /// Reports and rewrites a vote file that the scrubber found corrupt.
     async fn repair_vote(&mut self, damaged: CorruptVote) -> Result<(), StorageError> {
-        if let Some(damage) = self.votes.distrust(damaged) {
+        if let Some(damage) = self.votes.mark_damaged(damaged) {
             tracing::error!("{}; rewriting it", damage.summary());
             self.context.metrics.scrub_corruptions_total.inc();
         }
@@ -208,7 +208,7 @@ impl LogWriter {
             }
             self.vote.loss = write.loss.unwrap_or(self.vote.loss);
             records.push(WalBatch {
-                restart: write.restart,
+                reset_to: write.reset_to,
                 hard_state: write.hard_state,
                 entries: take(&mut write.entries),
             });
@@ -227,7 +227,7 @@ impl LogWriter {
         if self.deferred.is_empty() {
             self.has_backlog = false;
         }
-        self.space.log_grew(self.wal.next_segment_bytes());
+        self.space.record_log_write(self.wal.next_segment_bytes());
 
         let took = self.context.clock.now() - started;
         self.context.metrics.wal_fsync_duration_seconds.observe(took.as_secs_f64());
@@ -365,20 +365,20 @@ fn split(records: &[WalBatch], bytes_max: usize) -> Vec<Vec<WalBatch>> {
             bytes += entry.data.len();
 
             // A record that restarts the log after a snapshot must stay together with its entries.
-            let may_cut = record.restart.is_none() && i + 1 < record.entries.len();
+            let may_cut = record.reset_to.is_none() && i + 1 < record.entries.len();
             if bytes >= bytes_max && may_cut {
                 // The commit index must not point beyond the entries written so far.
                 let mut hard_state = record.hard_state;
                 if let Some(state) = &mut hard_state {
                     state.commit = state.commit.min(entry.index);
                 }
-                batch.push(WalBatch { restart: None, hard_state, entries: take(&mut entries) });
+                batch.push(WalBatch { reset_to: None, hard_state, entries: take(&mut entries) });
                 batches.push(take(&mut batch));
                 bytes = 0;
             }
         }
 
-        batch.push(WalBatch { restart: record.restart, hard_state: record.hard_state, entries });
+        batch.push(WalBatch { reset_to: record.reset_to, hard_state: record.hard_state, entries });
         if bytes >= bytes_max {
             batches.push(take(&mut batch));
             bytes = 0;
@@ -422,7 +422,7 @@ fn record_persisted(sink: &dyn Recorder, records: &[WalBatch], took: std::time::
 fn last_index_after(record: &WalBatch) -> Option<Index> {
     match record.entries.last() {
         Some(entry) => Some(entry.index),
-        None => record.restart.map(|(index, _term)| index),
+        None => record.reset_to.map(|(index, _term)| index),
     }
 }
 
@@ -435,8 +435,8 @@ mod tests {
     fn split_clamps_commit_index_and_keeps_restart_records_whole() {
         let entry =
             |index| Entry { term: 1, index, kind: EntryKind::Normal, data: vec![0; 10].into() };
-        let record = |restart, indexes: std::ops::RangeInclusive<u64>| WalBatch {
-            restart,
+        let record = |reset_to, indexes: std::ops::RangeInclusive<u64>| WalBatch {
+            reset_to,
             hard_state: Some(HardState { term: 1, vote: 2, commit: *indexes.end() }),
             entries: indexes.map(entry).collect(),
         };

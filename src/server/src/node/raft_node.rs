@@ -79,7 +79,7 @@ struct Unsent {
     id: u64,
     data: Bytes,
     /// Whether to resend the request to the next leader if the first one loses it.
-    again: bool,
+    may_resend: bool,
 }
 
 /// A membership change that has not been proposed yet.
@@ -129,7 +129,7 @@ pub(crate) struct Node {
     releasable: Index,
     /// When the log was last released, the entries after this index were kept for members that are
     /// being sent a checkpoint.
-    kept_for_transfers: Index,
+    retained_for_transfers: Index,
     /// This member was removed from the cluster, and is leaving.
     is_leaving: bool,
     /// The extent of local log loss, as last reported to the other tasks.
@@ -167,7 +167,7 @@ impl Node {
             leader_transfers: Vec::new(),
             checkpoint_index: 0,
             releasable: 0,
-            kept_for_transfers: Index::MAX,
+            retained_for_transfers: Index::MAX,
             is_leaving: false,
             loss: Loss::None,
             is_alone: None,
@@ -177,7 +177,7 @@ impl Node {
 
     /// Runs until the server stops.
     pub(crate) async fn run(mut self, mut inbox: mpsc::Receiver<Event>) {
-        self.hold_while_lost();
+        self.pause_apply_if_lost();
         // The process may have been killed while it was leaving.
         self.publish_membership();
         self.process_ready();
@@ -207,8 +207,8 @@ impl Node {
             // The request has timed out in the inbox. Its caller was told that it was never sent,
             // so it must be dropped. A later timeout is handled by `tick`.
             Event::Propose { id, .. } if !self.handles.pending.lock().contains(id) => {}
-            Event::Propose { id, data, again } => {
-                self.unsent.push_back(Unsent { id, data, again });
+            Event::Propose { id, data, may_resend } => {
+                self.unsent.push_back(Unsent { id, data, may_resend });
             }
             Event::ProposeConfChange(change) => self.enter_conf_change(*change),
             Event::Read { wait, reply } => self.enqueue_read(wait, reply),
@@ -218,15 +218,15 @@ impl Node {
                 }
             }
             Event::Unreachable(peer) => self.core.report_unreachable(peer),
-            Event::Down(peer) => self.core.suspect(peer),
+            Event::Down(peer) => self.core.report_peer_down(peer),
             Event::ElectionTimeout { peer, timeout_ms } => {
                 self.core.report_election_timeout(peer, timeout_ms);
                 self.health.record_peer_timeout(Duration::from_millis(timeout_ms));
             }
             Event::Removed => self.leave(),
             Event::Tick => self.tick(),
-            Event::Persisted { seq } => self.persisted(seq),
-            Event::Applied { index, conf_changes } => self.applied(index, conf_changes),
+            Event::Persisted { seq } => self.handle_persisted(seq),
+            Event::Applied { index, conf_changes } => self.handle_applied(index, conf_changes),
             Event::Checkpointed { index, releasable } => self.checkpointed(index, releasable),
             Event::RewriteLog => self.rewrite_log(),
             Event::CheckFiles(reply) => {
@@ -234,17 +234,17 @@ impl Node {
             }
             Event::PrepareInstall { index, reply } => {
                 let _gone = reply.send(self.core.prepare_install(index));
-                self.hold_while_lost();
+                self.pause_apply_if_lost();
             }
             Event::HoldApply { reply } => self.hold_apply(reply),
             Event::AbortInstall => {
                 self.core.abort_install();
-                self.hold_while_lost();
+                self.pause_apply_if_lost();
             }
             Event::Install(swap) => {
                 let _failed = self.outputs.apply.send(ApplyJob::Install(swap));
             }
-            Event::Installed(installed) => self.installed(installed),
+            Event::Installed(installed) => self.handle_installed(installed),
             Event::SnapshotSent { peer, ok } => self.core.report_snapshot(peer, ok),
             Event::TransferLeader { target, done } => self.start_leader_transfer(target, done),
         }
@@ -260,11 +260,11 @@ impl Node {
 
         let deadline =
             self.handles.context.clock.now() + self.handles.context.settings.request_timeout();
-        self.reads.enter(deadline, wait, reply);
+        self.reads.enqueue(deadline, wait, reply);
     }
 
     /// Tells the core that all writes up to `seq` are durable.
-    fn persisted(&mut self, seq: u64) {
+    fn handle_persisted(&mut self, seq: u64) {
         self.health.unsynced.persisted(seq, self.handles.context.clock.now());
         self.core.persisted(seq);
     }
@@ -288,10 +288,10 @@ impl Node {
     fn receive(&mut self, message: Message) {
         self.handles.context.recorder.message_received(message.from, &message);
 
-        if self.may_be_copy() {
+        if self.may_be_outdated_copy() {
             return;
         }
-        if self.proves_lost_members(&message) {
+        if self.reveals_forgotten_voters(&message) {
             self.core.report_unknown_leader(message.from);
         }
         if matches!(message.payload, Payload::Recover { loss: Loss::Unknown, .. })
@@ -307,7 +307,7 @@ impl Node {
         match message.payload {
             // The local log has never contained another member, so the candidate must have a
             // different history. Voting for it could make it the leader.
-            Payload::PreVote { .. } | Payload::Vote { .. } if self.was_always_alone() => {}
+            Payload::PreVote { .. } | Payload::Vote { .. } if self.was_always_single_member() => {}
             // Entries are dropped while there is no memory for them, which Raft treats as message
             // loss. The member still follows heartbeats, and votes.
             Payload::Append { .. } | Payload::Propose { .. }
@@ -325,14 +325,14 @@ impl Node {
 
     /// Whether this process may be an outdated copy of the member. The core then receives no
     /// messages, ticks or proposals, so that it has no effect on the cluster.
-    fn may_be_copy(&self) -> bool {
+    fn may_be_outdated_copy(&self) -> bool {
         let detector = &self.handles.copy_detector;
         detector.is_superseded.get()
             || (self.core.loss() == Loss::Unknown && detector.blocks_recovery())
     }
 
     /// Whether the cluster has never had another member, according to the local log.
-    fn was_always_alone(&self) -> bool {
+    fn was_always_single_member(&self) -> bool {
         let members = &self.handles.state.read().members;
         self.core.is_only_voter() && members.iter().count() == 1 && members.removed().count() == 0
     }
@@ -340,7 +340,7 @@ impl Node {
     /// Whether a message proves that the cluster has voters which this member has forgotten. That
     /// happens if the founding member restarts on an empty disk: it bootstraps a cluster of one
     /// with the same IDs, while the members that had joined it still run.
-    fn proves_lost_members(&self, message: &Message) -> bool {
+    fn reveals_forgotten_voters(&self, message: &Message) -> bool {
         match message.payload {
             Payload::Heartbeat { .. } | Payload::Append { .. } => {
                 self.core.is_only_voter()
@@ -350,7 +350,7 @@ impl Node {
             // vote requests must not halt this member, whose history the operator has declared
             // authoritative.
             Payload::PreVote { .. } | Payload::Vote { .. } => {
-                self.handles.context.settings.is_sole_founder && self.was_always_alone()
+                self.handles.context.settings.is_sole_founder && self.was_always_single_member()
             }
             _ => false,
         }
@@ -386,7 +386,7 @@ impl Node {
     }
 
     /// If the state was discarded as corrupt, pauses apply until a snapshot is installed.
-    fn hold_while_lost(&mut self) {
+    fn pause_apply_if_lost(&mut self) {
         if self.handles.state.read().is_lost() {
             self.core.hold_apply();
         }
@@ -398,7 +398,7 @@ impl Node {
         self.core.set_entropy(self.handles.context.clock.nonce());
         // Ticks trigger elections and heartbeats, which a process that may be running on a copy of
         // the member's data must not start (see `copy_detector`).
-        if !self.may_be_copy() {
+        if !self.may_be_outdated_copy() {
             self.core.tick();
         }
 
@@ -412,7 +412,7 @@ impl Node {
         self.check_election_time(now);
         self.health.tick(&mut self.core, now);
         self.finish_leader_transfers(now);
-        self.review_checkpoint_transfers(now);
+        self.reap_checkpoint_transfers(now);
     }
 
     /// Fails timed-out proposals, and drops any of them that are still unsent.
@@ -429,7 +429,8 @@ impl Node {
 
     /// Fails the linearizable reads that have timed out, and updates the read metrics.
     fn expire_reads(&mut self, now: MonotonicTime) {
-        let error = if self.leaderless_for_long(now) { Error::NoLeader } else { Error::Timeout };
+        let error =
+            if self.is_leaderless_past_timeout(now) { Error::NoLeader } else { Error::Timeout };
         let expired = self.reads.expire(now, &error);
         self.handles.context.metrics.read_indexes_failed_total.inc_by(expired as u64);
         self.handles.context.metrics.slow_read_indexes_total.inc_by(self.reads.take_lost());
@@ -445,7 +446,7 @@ impl Node {
     }
 
     /// Whether no leader has been known for a whole request timeout.
-    fn leaderless_for_long(&self, now: MonotonicTime) -> bool {
+    fn is_leaderless_past_timeout(&self, now: MonotonicTime) -> bool {
         let view = self.handles.status.view();
         view.leader == 0
             && now - view.leaderless_since >= self.handles.context.settings.request_timeout()
@@ -495,7 +496,7 @@ impl Node {
     }
 
     /// Handles the applier's report that the entries up to `index` are applied.
-    fn applied(&mut self, index: u64, conf_changes: Vec<raftpb::ConfChange>) {
+    fn handle_applied(&mut self, index: u64, conf_changes: Vec<raftpb::ConfChange>) {
         // Reads are released below, and must find these entries in the state.
         let visible = self.handles.status.view().applied;
         assert!(index <= visible, "entry {index} is reported, but only {visible} is applied");
@@ -525,9 +526,9 @@ impl Node {
     /// Publishes this member's status in the Raft configuration to the other tasks.
     fn publish_membership(&mut self) {
         let conf = self.core.conf_state();
-        let me = self.handles.context.settings.member_id;
-        self.handles.status.update(|view| view.is_learner = conf.learners.contains(&me));
-        if conf.contains(me) {
+        let own_id = self.handles.context.settings.member_id;
+        self.handles.status.update(|view| view.is_learner = conf.learners.contains(&own_id));
+        if conf.contains(own_id) {
             self.handles.lifecycle.change_state(Change::Joined);
         } else if self.handles.state.is_removed() {
             self.leave();
@@ -547,7 +548,7 @@ impl Node {
         let lost = self.handles.pending.lock().take_lost(term);
         // Requeue them in their original order, ahead of newer requests.
         for (id, data) in lost.into_iter().rev() {
-            self.unsent.push_front(Unsent { id, data, again: true });
+            self.unsent.push_front(Unsent { id, data, may_resend: true });
         }
     }
 
@@ -568,13 +569,13 @@ impl Node {
     fn release_log(&mut self) {
         let point = self.compaction_point();
         // A member that is being sent a checkpoint needs the entries after it.
-        let needed = self.outputs.peers.transfers.oldest_index().unwrap_or(Index::MAX);
-        self.core.compact(point.min(needed));
+        let oldest_needed = self.outputs.peers.transfers.oldest_index().unwrap_or(Index::MAX);
+        self.core.compact(point.min(oldest_needed));
 
-        let up_to = self.releasable.min(needed);
+        let up_to = self.releasable.min(oldest_needed);
         // The log writer exits only on disk failure, which stops the server.
         let _failed = self.outputs.log.send(LogJob::Release { up_to });
-        self.kept_for_transfers = needed;
+        self.retained_for_transfers = oldest_needed;
     }
 
     /// The index up to which entries may leave memory, if no checkpoint is being sent.
@@ -629,7 +630,7 @@ impl Node {
 
     /// Removes checkpoint transfers that have completed or can't succeed, and releases the log
     /// retained for them.
-    fn review_checkpoint_transfers(&mut self, now: MonotonicTime) {
+    fn reap_checkpoint_transfers(&mut self, now: MonotonicTime) {
         let transfers = &self.outputs.peers.transfers;
         if transfers.count() > 0 {
             let followers = self.core.progress();
@@ -644,7 +645,7 @@ impl Node {
             };
 
             // A transfer is complete once its receiver has every entry that would be released.
-            let aborted = transfers.review(&input, |to, index| {
+            let aborted = transfers.reap(&input, |to, index| {
                 followers.get(&to).is_none_or(|follower| follower.matched >= index.max(point))
             });
             for (to, reason) in aborted {
@@ -657,13 +658,13 @@ impl Node {
         }
 
         // The transfer that held back the last release has ended, so more of the log can go.
-        if transfers.oldest_index().unwrap_or(Index::MAX) > self.kept_for_transfers {
+        if transfers.oldest_index().unwrap_or(Index::MAX) > self.retained_for_transfers {
             self.release_log();
         }
     }
 
     /// Handles the applier's report that a snapshot has replaced the state.
-    fn installed(&mut self, installed: Installed) {
+    fn handle_installed(&mut self, installed: Installed) {
         let Installed { applied, conf_state, members, done } = installed;
         self.core.install_snapshot(applied.index, applied.term, conf_state);
         // The snapshot may include pending requests, which a resend would apply twice.
@@ -719,7 +720,7 @@ impl Node {
 
     /// Proposes the queued requests, unless they should wait for the next replication round.
     fn propose_if_due(&mut self) {
-        if self.may_be_copy() {
+        if self.may_be_outdated_copy() {
             return;
         }
 
@@ -788,8 +789,8 @@ impl Node {
 
         let term = self.core.term();
         let mut pending = self.handles.pending.lock();
-        for Unsent { id, data, again } in self.unsent.drain(..count) {
-            pending.sent(id, term, data, again);
+        for Unsent { id, data, may_resend } in self.unsent.drain(..count) {
+            pending.record_sent(id, term, data, may_resend);
         }
         Ok(())
     }
@@ -840,7 +841,7 @@ impl Node {
             view.last_index = self.core.last_index();
             view.last_term = self.core.last_term();
             view.commit = self.core.commit_index();
-            view.readers = readers;
+            view.pending_reads = readers;
             view.log_entries = self.core.last_index() + 1 - self.core.first_index();
         });
         self.handles.context.metrics.proposals_committed_total.set(self.core.commit_index() as i64);
@@ -868,7 +869,7 @@ impl Node {
                 let _failed = self.outputs.log.send(LogJob::Alone(is_alone));
             }
             if self.core.is_leader() {
-                self.handles.status.revocations.appended(&write.entries);
+                self.handles.status.revocations.record_appended(&write.entries);
             }
             self.health.unsynced.push(write.seq, &write.entries, self.handles.context.clock.now());
             // The log writer exits only on disk failure, which stops the server.
@@ -925,8 +926,8 @@ impl Node {
         if leader != 0 && leader != before.leader {
             metrics.leader_changes_seen_total.inc();
             // etcd's Raft library logs the same message.
-            let me = self.handles.context.settings.member_id;
-            tracing::info!("raft.node: {me:x} elected leader {leader:x} at term {term}");
+            let own_id = self.handles.context.settings.member_id;
+            tracing::info!("raft.node: {own_id:x} elected leader {leader:x} at term {term}");
         }
 
         // Lease deadlines are valid only for the term in which this member led.

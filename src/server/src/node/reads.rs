@@ -65,7 +65,7 @@ impl Reads {
     }
 
     /// Queues a read for the next ReadIndex round.
-    pub(crate) fn enter(&mut self, deadline: MonotonicTime, wait: ReadWait, reply: Reply) {
+    pub(crate) fn enqueue(&mut self, deadline: MonotonicTime, wait: ReadWait, reply: Reply) {
         self.waiting.push(Reader { deadline, first_ctx: u64::MAX, wait, reply });
     }
 
@@ -192,7 +192,7 @@ mod tests {
     /// Queues a read whose deadline is at 7,000 ms.
     fn reader(reads: &mut Reads) -> oneshot::Receiver<Result<Index>> {
         let (reply, response) = oneshot::channel();
-        reads.enter(at(7000), ReadWait::UntilApplied, reply);
+        reads.enqueue(at(7000), ReadWait::UntilApplied, reply);
         response
     }
 

@@ -35,23 +35,23 @@ impl RemovalShutdown {
              its peers has applied the removal; stop it manually only if they will not come back"
         );
 
-        let me = self.context.settings.member_id;
+        let own_id = self.context.settings.member_id;
         let mut others = BTreeSet::new();
         loop {
             self.context.clock.sleep(self.context.settings.election_timeout).await;
             others.extend(self.state.read().members.iter().map(|member| member.id));
-            others.remove(&me);
+            others.remove(&own_id);
 
             let requests = others.iter().map(|other| self.fetch_info(*other));
             let responses: Vec<InfoResponse> =
                 futures::future::join_all(requests).await.into_iter().flatten().collect();
-            if quorum_applied_removal(&responses, me) {
+            if quorum_applied_removal(&responses, own_id) {
                 return self.lifecycle.stop(StopReason::Removed);
             }
 
             // This member no longer receives entries, so only these responses reveal members that
             // have since joined or moved, and the quorum may need them.
-            let have_applied = responses.iter().filter(|info| info.removed.contains(&me));
+            let have_applied = responses.iter().filter(|info| info.removed.contains(&own_id));
             if let Some(newest) = have_applied.max_by_key(|info| info.applied) {
                 for member in &newest.members {
                     self.peers.set(member.id, &member.peer_urls);
@@ -67,16 +67,17 @@ impl RemovalShutdown {
     }
 }
 
-/// Whether a quorum of the voters has applied the removal of `me`. The list of voters comes from
-/// the member that has applied the most entries.
-pub fn quorum_applied_removal(responses: &[InfoResponse], me: NodeId) -> bool {
+/// Whether a quorum of the voters has applied the removal of `own_id`. The list of voters comes
+/// from the member that has applied the most entries.
+pub fn quorum_applied_removal(responses: &[InfoResponse], own_id: NodeId) -> bool {
     let Some(newest) = responses.iter().max_by_key(|info| info.applied) else { return false };
 
     let mut voters = 0;
     let mut informed_voters = 0;
-    for voter in newest.members.iter().filter(|member| !member.is_learner && member.id != me) {
+    for voter in newest.members.iter().filter(|member| !member.is_learner && member.id != own_id) {
         voters += 1;
-        if responses.iter().any(|info| info.member_id == voter.id && info.removed.contains(&me)) {
+        if responses.iter().any(|info| info.member_id == voter.id && info.removed.contains(&own_id))
+        {
             informed_voters += 1;
         }
     }

@@ -11,9 +11,9 @@ use detcd_raft::Index;
 use std::time::Duration;
 
 /// Proposals wait only for rounds that are shorter than this.
-const SHORT: Duration = Duration::from_millis(4);
+const SHORT_ROUND: Duration = Duration::from_millis(4);
 /// Once this many proposals are queued, they no longer wait for the running replication round.
-const FULL_PROPOSALS: Threshold = Threshold::new("rounds/full-proposals", 64, 1);
+const FULL_BATCH_PROPOSALS: Threshold = Threshold::new("rounds/full-proposals", 64, 1);
 
 /// Times replication rounds.
 ///
@@ -51,11 +51,11 @@ impl Rounds {
 
     /// Whether this many proposals should wait for the end of the running round.
     pub(crate) fn should_wait(&self, now: MonotonicTime, proposals: usize) -> bool {
-        if proposals >= FULL_PROPOSALS.get() {
+        if proposals >= FULL_BATCH_PROPOSALS.get() {
             return false;
         }
         let Some(round) = &self.running else { return false };
-        self.previous_duration.max(now - round.started_at) < SHORT
+        self.previous_duration.max(now - round.started_at) < SHORT_ROUND
     }
 }
 
@@ -75,8 +75,8 @@ mod tests {
         // Entry 5 is being replicated.
         rounds.update(at(0), 4, 5);
         assert!(rounds.should_wait(at(1), 1));
-        assert!(!rounds.should_wait(at(1), FULL_PROPOSALS.get()), "the batch is full");
-        assert!(!rounds.should_wait(at(0) + SHORT, 1), "the round takes too long");
+        assert!(!rounds.should_wait(at(1), FULL_BATCH_PROPOSALS.get()), "the batch is full");
+        assert!(!rounds.should_wait(at(0) + SHORT_ROUND, 1), "the round takes too long");
 
         // Its replication finishes.
         rounds.update(at(1), 5, 5);

@@ -248,7 +248,7 @@ impl CheckpointSchedule {
 
     /// Records that the checkpoint at `index` is durable. `bytes` is the value of `applied_bytes`
     /// when it was taken.
-    pub fn taken(&self, index: Index, bytes: u64) {
+    pub fn record_checkpoint(&self, index: Index, bytes: u64) {
         let mut progress = self.progress();
         let possible = progress.newest_bytes..=progress.applied_bytes;
         assert!(possible.contains(&bytes), "a checkpoint after {bytes} bytes, not {possible:?}");
@@ -277,12 +277,12 @@ impl CheckpointSchedule {
 
     /// The sequence number of the latest request to free disk space; `None` if it is done.
     pub(crate) fn reclaim_requested(&self) -> Option<u64> {
-        let asked = self.progress().reclaims;
-        if asked > self.reclaimed.get().number { Some(asked) } else { None }
+        let reclaim_number = self.progress().reclaims;
+        if reclaim_number > self.reclaimed.get().number { Some(reclaim_number) } else { None }
     }
 
     /// Wakes the callers of `reclaim` whose requests have sequence numbers up to `number`.
-    pub(crate) fn reclaimed(&self, number: u64, had_space: bool) {
+    pub(crate) fn record_reclaim(&self, number: u64, had_space: bool) {
         self.reclaimed.set(Reclaimed { number, had_space });
     }
 
@@ -327,12 +327,12 @@ mod tests {
         request(49);
         assert!(checkpoints.is_due());
 
-        checkpoints.taken(50, 0);
+        checkpoints.record_checkpoint(50, 0);
         assert!(!checkpoints.is_due());
     }
 
     /// The unwritten MiB at which a write of this size starts to wait.
-    fn waits_from_mib(write_bytes: usize, memory: MemoryLimit) -> u64 {
+    fn backpressure_threshold_mib(write_bytes: usize, memory: MemoryLimit) -> u64 {
         let options = CheckpointOptions::new(&Flags::default(), memory);
         let checkpoints = CheckpointSchedule::new(options, PathBuf::new(), 0);
         checkpoints.applied(1, 1);
@@ -347,7 +347,7 @@ mod tests {
     #[test]
     fn larger_writes_hit_backpressure_earlier() {
         let lengths = [0, 1024, 2048, 8192, 1 << 20];
-        let limits = |memory| lengths.map(|length| waits_from_mib(length, memory));
+        let limits = |memory| lengths.map(|length| backpressure_threshold_mib(length, memory));
 
         // For each write length, the unwritten MiB at which it starts to wait.
         assert_eq!(limits(MemoryLimit(256 << 20)), [16, 16, 12, 10, 10]);
@@ -392,7 +392,7 @@ mod tests {
         for index in (0..280).step_by(7) {
             checkpoints.applied(index, 0);
             if checkpoints.is_due() {
-                checkpoints.taken(index, 0);
+                checkpoints.record_checkpoint(index, 0);
                 indexes.push(index);
             }
         }

@@ -19,7 +19,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(1);
 /// A transfer pauses only if it has sent this many times the bytes that clients have written since
 /// it began. It must stay ahead, because a new member has to catch up with those writes, and a
 /// backup keeps compacted records in memory.
-const LEAD: u64 = 4;
+const LEAD_FACTOR: u64 = 4;
 
 /// How long a transfer pauses for a write.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl Throttle {
     }
 
     /// Counts a chunk of `bytes`, and pauses if a write is in flight. Call this for every chunk.
-    pub(crate) async fn pass(&mut self, bytes: usize, writes: &Throttler) {
+    pub(crate) async fn pace(&mut self, bytes: usize, writes: &Throttler) {
         if !self.may_pause(bytes as u64, writes.checkpoints.applied_bytes()) {
             return;
         }
@@ -81,14 +81,14 @@ impl Throttle {
     }
 
     /// Counts a chunk. Returns true once every `STEP_BYTES`, provided that the transfer has sent
-    /// `LEAD` times the bytes that clients have written meanwhile.
+    /// `LEAD_FACTOR` times the bytes that clients have written meanwhile.
     fn may_pause(&mut self, bytes: u64, applied_bytes: u64) -> bool {
         self.sent_bytes += bytes;
         if self.sent_bytes - self.step_end < STEP_BYTES.get() as u64 {
             return false;
         }
         self.step_end = self.sent_bytes;
-        self.sent_bytes >= LEAD * (applied_bytes - self.applied_bytes)
+        self.sent_bytes >= LEAD_FACTOR * (applied_bytes - self.applied_bytes)
     }
 }
 

@@ -118,10 +118,11 @@ impl AuthService {
     }
 
     /// Identifies the caller again for each request on an open stream, because its token may have
-    /// expired or been revoked. `opener` is the identity that opened the stream.
-    pub fn reidentify(&self, opener: &Identity, credentials: &Credentials) -> Identity {
+    /// expired or been revoked. `stream_identity` is the identity that opened the stream.
+    pub fn reidentify(&self, stream_identity: &Identity, credentials: &Credentials) -> Identity {
         // Avoid verifying a forged signature again for each of thousands of requests.
-        let is_rejected = *opener == Identity::BadToken && self.authenticator.signer.is_some();
+        let is_rejected =
+            *stream_identity == Identity::BadToken && self.authenticator.signer.is_some();
         if is_rejected && self.is_enabled() {
             return Identity::BadToken;
         }

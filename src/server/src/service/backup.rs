@@ -13,7 +13,7 @@ use crate::data_files::table::{DataFileTable, to_position};
 use crate::lifecycle::Lifecycle;
 use crate::pacing::{Pause, Throttle, Throttler};
 use crate::settings::millis;
-use crate::state::{Removal, RemovalPin};
+use crate::state::{SweepPin, SweepProgress};
 use bytes::Bytes;
 use detcd_env::Threshold;
 use detcd_env::{Signal, yield_now};
@@ -61,7 +61,7 @@ pub(crate) struct Backups {
     pub(crate) context: Arc<Context>,
     pub(crate) trusted: TrustedState,
     pub(crate) lifecycle: Arc<Lifecycle>,
-    pub(crate) removal: Arc<Removal>,
+    pub(crate) sweep_progress: Arc<SweepProgress>,
     pub(crate) files: Arc<DataFileTable>,
     pub(crate) throttler: Arc<Throttler>,
     /// The number of backups being created or hashed.
@@ -99,7 +99,7 @@ impl Backups {
 
         // Buckets are hashed in name order, so `key` falls between the small buckets.
         let (before, after): (Vec<_>, Vec<_>) =
-            pinned.small.iter().partition(|bucket| bucket.name < buckets::KEY);
+            pinned.small_buckets.iter().partition(|bucket| bucket.name < buckets::KEY);
         let mut hash = BucketHash::default();
         hash.add_buckets(&before);
 
@@ -146,12 +146,12 @@ impl BucketHash {
 struct PinnedState {
     backups: Arc<Backups>,
     /// All buckets except the one with the records.
-    small: Vec<SmallBucket>,
+    small_buckets: Vec<SmallBucket>,
     revision: i64,
     compacted: i64,
     /// The number of snapshots that had replaced the state when it was pinned.
-    swaps: u64,
-    _pin: RemovalPin,
+    install_count: u64,
+    _pin: SweepPin,
     _running: RunningBackup,
 }
 
@@ -159,7 +159,7 @@ struct PinnedState {
 struct RunningBackup(Arc<Backups>);
 
 impl RunningBackup {
-    fn enter(backups: &Arc<Backups>) -> Result<RunningBackup> {
+    fn register(backups: &Arc<Backups>) -> Result<RunningBackup> {
         // Check and increment atomically, so that two threads can't both take the last slot.
         let mut is_admitted = false;
         backups.running.update(|running| {
@@ -185,35 +185,35 @@ impl Drop for RunningBackup {
 impl PinnedState {
     /// Captures the state between two entries, and keeps compaction from removing its records.
     async fn pin(backups: &Arc<Backups>) -> Result<PinnedState> {
-        let running = RunningBackup::enter(backups)?;
-        let state = backups.trusted.between_entries().await?;
+        let running = RunningBackup::register(backups)?;
+        let state = backups.trusted.read_between_entries().await?;
         Ok(PinnedState {
-            small: small_buckets(&state),
+            small_buckets: small_buckets(&state),
             revision: state.store.revision(),
             compacted: state.store.compact_revision(),
-            swaps: backups.trusted.swaps(),
-            _pin: backups.removal.pin(),
+            install_count: backups.trusted.install_count(),
+            _pin: backups.sweep_progress.pin(),
             _running: running,
             backups: backups.clone(),
         })
     }
 
-    /// Passes up to `count` records to `each`, starting at `from`. Returns the revision at which to
-    /// continue.
-    fn each(
+    /// Passes up to `count` records to `visit`, starting at `from`. Returns the revision at which
+    /// to continue.
+    fn for_each(
         &self,
         from: Revision,
         count: usize,
-        each: impl FnMut(RecordRef),
+        visit: impl FnMut(RecordRef),
     ) -> Result<Option<Revision>> {
         let state = self.backups.trusted.read()?;
         // An installed snapshot has replaced the pinned state.
-        if self.backups.trusted.swaps() != self.swaps {
+        if self.backups.trusted.install_count() != self.install_count {
             return Err(Error::BackupInterrupted);
         }
 
         let mut export = Export::new(from, self.revision, self.compacted);
-        export.visit_chunk(&state.store, count, each);
+        export.visit_chunk(&state.store, count, visit);
         Ok(export.position())
     }
 
@@ -228,7 +228,7 @@ impl PinnedState {
 
         let limits = &self.backups.context.settings.limits;
         let bytes_max = CHUNKS_PER_READ * limits.backup_chunk_bytes;
-        let next = self.each(from, limits.backup_chunk_records, |record| {
+        let next = self.for_each(from, limits.backup_chunk_records, |record| {
             if heads.len() + value_bytes >= bytes_max {
                 left_out.get_or_insert(record.revision);
                 return;
@@ -316,7 +316,7 @@ impl RecordBatch {
     }
 
     /// Passes each item of the `key` bucket to `take`, as a key and the parts of its value.
-    fn each(&self, values: &[Bytes], mut take: impl FnMut(&[u8], &[&[u8]])) {
+    fn for_each(&self, values: &[Bytes], mut take: impl FnMut(&[u8], &[&[u8]])) {
         let mut begin = 0;
         let mut tail = Vec::new();
         for (item, value) in self.items.iter().zip(values) {
@@ -345,7 +345,7 @@ impl<'a> Walk<'a> {
     /// Passes the next batch of items in the `key` bucket to `take`. Returns false at the end.
     async fn step(&mut self, mut take: impl FnMut(&[u8], &[&[u8]])) -> Result<bool> {
         let (batch, values) = self.read().await?;
-        batch.each(&values, &mut take);
+        batch.for_each(&values, &mut take);
         let last = batch.items.last().map(|item| item.revision);
         Ok(self.advance(last, batch.next, |key| take(&key, &[])))
     }
@@ -371,7 +371,7 @@ impl<'a> Walk<'a> {
     /// Like `step`, but passes only the lengths of the values, for up to `count` records.
     fn plan_step(&mut self, count: usize, mut take: impl FnMut(&[u8], usize)) -> Result<bool> {
         let mut last = None;
-        let next = self.pinned.each(self.from, count, |record| {
+        let next = self.pinned.for_each(self.from, count, |record| {
             let (key, len) = record_key(record.revision, record.tombstone);
             take(&key[..len], record_value_len(&record));
             last = Some(record.revision);
@@ -425,11 +425,11 @@ async fn run(pinned: PinnedState, sender: &ChunkSender) -> Result<()> {
     let plan = plan(&pinned).await?;
     let throttle = Throttle::new(&sender.backups.throttler, Pause::UntilApplied);
     let checksum = BackupChecksum::new();
-    let mut stream = Stream { sender, throttle, left: plan.bytes(), checksum };
+    let mut stream = Stream { sender, throttle, remaining_bytes: plan.bytes(), checksum };
     let mut writer = Writer::writing(plan);
     let chunk_bytes = sender.backups.context.settings.limits.backup_chunk_bytes;
 
-    for bucket in &pinned.small {
+    for bucket in &pinned.small_buckets {
         writer.begin(bucket.name);
         for (at, (key, value)) in bucket.items.iter().enumerate() {
             writer.push(key, Payload::Parts(&[value]));
@@ -460,7 +460,7 @@ async fn run(pinned: PinnedState, sender: &ChunkSender) -> Result<()> {
 /// The first pass: lays out the pages of the file from the lengths of keys and values.
 async fn plan(pinned: &PinnedState) -> Result<Plan> {
     let mut writer = Writer::planning();
-    for bucket in &pinned.small {
+    for bucket in &pinned.small_buckets {
         writer.begin(bucket.name);
         for (key, value) in &bucket.items {
             writer.push(key, Payload::Length(value.len()));
@@ -475,7 +475,7 @@ async fn plan(pinned: &PinnedState) -> Result<Plan> {
     let mut throttle = Throttle::new(&backups.throttler, Pause::UntilApplied);
     writer.begin(buckets::KEY);
     while walk.plan_step(step_records, |key, length| writer.push(key, Payload::Length(length)))? {
-        throttle.pass(step_records * RECORD_COST_BYTES, &backups.throttler).await;
+        throttle.pace(step_records * RECORD_COST_BYTES, &backups.throttler).await;
         yield_now().await;
     }
     writer.end();
@@ -486,7 +486,7 @@ async fn plan(pinned: &PinnedState) -> Result<Plan> {
 struct Stream<'a> {
     sender: &'a ChunkSender,
     throttle: Throttle,
-    left: u64,
+    remaining_bytes: u64,
     checksum: BackupChecksum,
 }
 
@@ -495,16 +495,18 @@ impl Stream<'_> {
         let bytes_max = self.sender.backups.context.settings.limits.backup_chunk_bytes;
         while !bytes.is_empty() {
             let chunk = bytes.split_to(bytes_max.min(bytes.len()));
-            self.throttle.pass(chunk.len(), &self.sender.backups.throttler).await;
+            self.throttle.pace(chunk.len(), &self.sender.backups.throttler).await;
             self.checksum.add(chunk.clone()).await;
-            self.left -= chunk.len() as u64;
-            self.sender.send(Ok(BackupChunk { remaining: self.left, bytes: chunk })).await?;
+            self.remaining_bytes -= chunk.len() as u64;
+            self.sender
+                .send(Ok(BackupChunk { remaining: self.remaining_bytes, bytes: chunk }))
+                .await?;
         }
         Ok(())
     }
 
     async fn finish(self) -> Result<()> {
-        assert_eq!(self.left, 0, "backup length differs from the plan");
+        assert_eq!(self.remaining_bytes, 0, "backup length differs from the plan");
         let hash = self.checksum.finish().await;
         self.sender.send(Ok(BackupChunk { remaining: 0, bytes: hash })).await
     }

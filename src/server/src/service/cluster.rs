@@ -237,7 +237,7 @@ impl ClusterService {
         mut change: ConfChange,
         identity: Identity,
     ) -> Result<Vec<Member>> {
-        let (id, response) = self.proposer.enter(prost::Message::encoded_len(&change), None)?;
+        let (id, response) = self.proposer.register(prost::Message::encoded_len(&change), None)?;
         change.id = id;
         // A member that forwards a change recognizes the entry by its nonce.
         if change.nonce == 0 {

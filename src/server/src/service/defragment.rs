@@ -5,7 +5,7 @@ use crate::consensus::Consensus;
 use crate::context::Context;
 use crate::lifecycle::Lifecycle;
 use crate::pacing::CheckpointSchedule;
-use crate::state::{Removal, State};
+use crate::state::{State, SweepProgress};
 use detcd_proto::{Error, Result};
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ pub(crate) struct Defragmenter {
     pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) lifecycle: Arc<Lifecycle>,
-    pub(crate) removal: Arc<Removal>,
+    pub(crate) sweep_progress: Arc<SweepProgress>,
     pub(crate) checkpoints: Arc<CheckpointSchedule>,
     pub(crate) consensus: Arc<Consensus>,
 }
@@ -55,17 +55,17 @@ impl Defragmenter {
         // reader or a backup blocks the removal.
         let compacted = self.state.read().store.compact_revision();
         let until = self.context.clock.now() + self.context.settings.request_timeout();
-        while self.context.clock.now() < until || !self.is_removal_blocked() {
+        while self.context.clock.now() < until || !self.is_sweep_blocked() {
             tokio::select! {
                 biased;
-                () = self.removal.wait_done(compacted) => return,
+                () = self.sweep_progress.wait_done(compacted) => return,
                 () = self.context.clock.sleep(self.context.settings.election_timeout) => {}
             }
         }
     }
 
     /// Whether a reader or a backup still needs compacted records.
-    fn is_removal_blocked(&self) -> bool {
-        self.removal.pins() > 0 || self.state.read().store.is_sweep_held()
+    fn is_sweep_blocked(&self) -> bool {
+        self.sweep_progress.pins() > 0 || self.state.read().store.is_sweep_blocked()
     }
 }

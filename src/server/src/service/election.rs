@@ -33,15 +33,11 @@ impl ElectionService {
     ) -> Result<Option<CampaignResponse>> {
         let prefix = queue_prefix(&name);
         let lease = self.queues.session_lease(caller, lease, &prefix, &prefix_end(&prefix)).await?;
-        let entered = self.queues.join_and_wait(caller, &prefix, lease, value, on_wait).await?;
-        Ok(entered.map(|entered| {
-            let leader = LeaderKey {
-                name,
-                key: entered.queue_key.key,
-                rev: entered.queue_key.revision,
-                lease,
-            };
-            CampaignResponse { header: Some(entered.header), leader: Some(leader) }
+        let entry = self.queues.join_and_wait(caller, &prefix, lease, value, on_wait).await?;
+        Ok(entry.map(|entry| {
+            let leader =
+                LeaderKey { name, key: entry.queue_key.key, rev: entry.queue_key.revision, lease };
+            CampaignResponse { header: Some(entry.header), leader: Some(leader) }
         }))
     }
 

@@ -29,17 +29,17 @@ impl FeatureVersions {
     ///
     /// # Errors
     /// Returns `NotCapable` if a member is too old or does not respond.
-    pub(crate) async fn check_known_to_all(&self, feature_version: u32) -> Result<()> {
+    pub(crate) async fn check_supported_by_all(&self, feature_version: u32) -> Result<()> {
         if self.context.settings.feature_version < feature_version {
             return Err(Error::NotCapable);
         }
 
-        for (other, known) in self.fetch_peer_versions().await {
-            if known.is_none_or(|known| known < feature_version) {
+        for (other, peer_version) in self.fetch_peer_versions().await {
+            if peer_version.is_none_or(|peer_version| peer_version < feature_version) {
                 let member = self.state.describe_member(other);
                 tracing::warn!(
                     member,
-                    peer_feature_version = ?known,
+                    peer_feature_version = ?peer_version,
                     feature_version,
                     "rejected request: a peer is too old to support it or is not responding. \
                      Upgrade or start that member"
@@ -51,19 +51,19 @@ impl FeatureVersions {
     }
 
     /// The highest feature version that every member supports, or 0 if any does not respond.
-    pub(crate) async fn known_to_all(&self) -> u32 {
+    pub(crate) async fn supported_by_all(&self) -> u32 {
         let others = self.fetch_peer_versions().await.into_iter();
         others
-            .map(|(_, known)| known.unwrap_or(0))
+            .map(|(_, peer_version)| peer_version.unwrap_or(0))
             .fold(self.context.settings.feature_version, u32::min)
     }
 
     /// Fetches each peer's feature version, with `None` for peers that do not respond.
     async fn fetch_peer_versions(&self) -> Vec<(NodeId, Option<u32>)> {
-        let me = self.context.settings.member_id;
+        let own_id = self.context.settings.member_id;
         let others: Vec<NodeId> = {
             let state = self.state.read();
-            state.members.iter().map(|member| member.id).filter(|id| *id != me).collect()
+            state.members.iter().map(|member| member.id).filter(|id| *id != own_id).collect()
         };
         let responses = join_all(others.iter().map(|other| self.fetch_version(*other))).await;
         others.into_iter().zip(responses).collect()

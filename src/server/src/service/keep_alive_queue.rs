@@ -42,7 +42,7 @@ impl KeepAlives {
 
     /// Queues a keep-alive for lease `id`, once its place in the fair queue (`queue_slot`) is
     /// reached. The receiver gets the new TTL, or fails if the server stops.
-    pub(crate) fn enter(
+    pub(crate) fn enqueue(
         self: &Arc<Self>,
         id: i64,
         mut queue_slot: QueueSlot,

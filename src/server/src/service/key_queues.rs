@@ -34,7 +34,7 @@ const SESSION_TTL_SECS: i64 = 60;
 /// How many of the latest abandoned claims `KeyQueues::run` remembers.
 const ABANDONED_MAX: Threshold = Threshold::new("key-queues/given-up-max", 256, 1);
 
-/// Abandons a claim on drop unless `keep` was called. When a caller disconnects, its future is
+/// Abandons a claim on drop unless `disarm` was called. When a caller disconnects, its future is
 /// dropped along with this guard.
 struct ClaimGuard {
     abandoned: Arc<Abandoned>,
@@ -42,7 +42,7 @@ struct ClaimGuard {
 }
 
 impl ClaimGuard {
-    fn keep(mut self) {
+    fn disarm(mut self) {
         self.claim = None;
     }
 }
@@ -55,12 +55,12 @@ impl Drop for ClaimGuard {
 }
 
 /// The result of entering a queue.
-pub struct Entered {
+pub struct QueueEntry {
     pub header: ResponseHeader,
     pub queue_key: QueueKey,
     pub(crate) claim: Claim,
     /// Whether another key is ahead in the queue.
-    pub waits: bool,
+    pub must_wait: bool,
 }
 
 /// The key queues behind locks and elections.
@@ -135,7 +135,7 @@ impl KeyQueues {
         prefix: &Bytes,
         lease: i64,
         value: Bytes,
-    ) -> Result<Entered> {
+    ) -> Result<QueueEntry> {
         let mut key = BytesMut::from(prefix.as_ref());
         key.put_slice(format!("{:x}", LeaseId(lease)).as_bytes());
         let key = key.freeze();
@@ -143,7 +143,7 @@ impl KeyQueues {
         // One transaction writes the key, and reads the first key of the queue.
         let put =
             PutRequest { key: key.clone(), value, lease, prev_kv: true, ..Default::default() };
-        let first = Request::RequestRange(first_of(prefix));
+        let first = Request::RequestRange(oldest_key_request(prefix));
         let success = [Request::RequestPut(put), first].map(op).into();
         let response = self.kv.txn(caller, TxnRequest { success, ..Default::default() }).await?;
         let header = response.header.expect("the KV service fills in the header");
@@ -154,11 +154,11 @@ impl KeyQueues {
         let first_revision = kv_at(&response, 1).map(|kv| kv.create_revision);
         let before = previous.map(|kv| kv.mod_revision);
         let claim = Claim { key: key.clone(), revision: header.revision, before };
-        Ok(Entered {
+        Ok(QueueEntry {
             header,
             queue_key: QueueKey { key, revision },
             claim,
-            waits: first_revision != Some(revision),
+            must_wait: first_revision != Some(revision),
         })
     }
 
@@ -176,7 +176,7 @@ impl KeyQueues {
         lease: i64,
         value: Bytes,
         on_wait: impl FnOnce(),
-    ) -> Result<Option<Entered>> {
+    ) -> Result<Option<QueueEntry>> {
         let (reply, response) = oneshot::channel();
         let queues = self.clone();
         let queue = prefix.clone();
@@ -185,35 +185,37 @@ impl KeyQueues {
         // Write the key in a separate task, so that it is not leaked if the caller disconnects
         // during the write. The guard is either returned with the response or dropped here.
         tokio::spawn(async move {
-            let entered = queues.join_queue(&identity, &queue, lease, value).await;
-            let guarded = entered.map(|entered| {
-                let claim = Some(entered.claim.clone());
-                (entered, ClaimGuard { abandoned: queues.abandoned.clone(), claim })
+            let entry = queues.join_queue(&identity, &queue, lease, value).await;
+            let guarded = entry.map(|entry| {
+                let claim = Some(entry.claim.clone());
+                (entry, ClaimGuard { abandoned: queues.abandoned.clone(), claim })
             });
             let _gone = reply.send(guarded);
         });
-        let (mut entered, guard) = response.await.map_err(|_| Error::Stopped)??;
+        let (mut entry, guard) = response.await.map_err(|_| Error::Stopped)??;
 
-        if entered.waits {
+        if entry.must_wait {
             on_wait();
             let caller = &caller.long_lived();
-            let queue_key = &entered.queue_key;
-            let rejected = self
-                .permissions
-                .rejected(&caller.identity, |authorizer| may_wait(authorizer, prefix, queue_key));
+            let queue_key = &entry.queue_key;
+            let rejected = self.permissions.rejected(&caller.identity, |authorizer| {
+                authorize_waiter(authorizer, prefix, queue_key)
+            });
             let first = tokio::select! {
                 biased;
                 rejection = rejected => return Err(rejection),
-                first = self.await_first(caller, prefix, queue_key) => first.map_err(after_write)?,
+                first = self.await_first(caller, prefix, queue_key) => {
+                    first.map_err(to_indeterminate)?
+                }
             };
             match first {
-                Some(header) => entered.header = header,
+                Some(header) => entry.header = header,
                 None => return Ok(None),
             }
         }
 
-        guard.keep();
-        Ok(Some(entered))
+        guard.disarm();
+        Ok(Some(entry))
     }
 
     /// Waits until no older key is left in the queue. Returns `None` if this caller's own key is
@@ -225,7 +227,7 @@ impl KeyQueues {
         queue_key: &QueueKey,
     ) -> Result<Option<ResponseHeader>> {
         let own = RangeRequest { key: queue_key.key.clone(), ..Default::default() };
-        let before = last_before(prefix, queue_key.revision);
+        let before = predecessor_request(prefix, queue_key.revision);
         let both = TxnRequest {
             success: [own, before].map(|range| op(Request::RequestRange(range))).into(),
             ..Default::default()
@@ -332,7 +334,7 @@ impl KeyQueues {
         caller: &Caller,
         prefix: &Bytes,
     ) -> Result<api::RangeResponse> {
-        self.kv.range(caller, first_of(prefix)).await
+        self.kv.range(caller, oldest_key_request(prefix)).await
     }
 
     /// Watches one key, starting at revision `from`.
@@ -367,14 +369,14 @@ impl KeyQueues {
 }
 
 /// Checks that a waiting caller may still write its key and read the queue.
-fn may_wait(authorizer: &Authorizer, prefix: &[u8], queue_key: &QueueKey) -> Result<()> {
+fn authorize_waiter(authorizer: &Authorizer, prefix: &[u8], queue_key: &QueueKey) -> Result<()> {
     authorizer.auth.may_write(authorizer.identity, &queue_key.key, &[])?;
     authorizer.auth.may_read(authorizer.identity, prefix, &prefix_end(prefix))
 }
 
 /// Maps an error that occurs after the key was written, so that it does not imply that the request
 /// had no effect.
-fn after_write(error: Error) -> Error {
+fn to_indeterminate(error: Error) -> Error {
     match error {
         Error::NoLeader | Error::TooManyRequests => Error::Timeout,
         Error::NotServing => Error::Stopped,
@@ -405,7 +407,7 @@ fn created_at(key: &Bytes, revision: i64) -> Compare {
 }
 
 /// Builds a range request for the oldest key in a queue.
-fn first_of(prefix: &Bytes) -> RangeRequest {
+fn oldest_key_request(prefix: &Bytes) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),
         range_end: prefix_end(prefix),
@@ -417,11 +419,11 @@ fn first_of(prefix: &Bytes) -> RangeRequest {
 }
 
 /// Builds a range request for the newest key in a queue that was created before `revision`.
-fn last_before(prefix: &Bytes, revision: i64) -> RangeRequest {
+fn predecessor_request(prefix: &Bytes, revision: i64) -> RangeRequest {
     RangeRequest {
         sort_order: SortOrder::Descend as i32,
         max_create_revision: revision - 1,
-        ..first_of(prefix)
+        ..oldest_key_request(prefix)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The KV service: ranges, puts, deletions, transactions and compactions.
 
-use super::permissions::{Caller, next_step};
+use super::permissions::{Caller, preempt_client_request};
 use super::proposer::Proposer;
 use super::trusted_state::TrustedState;
 use crate::admission::{QueueSlot, WorkKind};
@@ -8,7 +8,7 @@ use crate::consensus::{Consensus, RaftStatus};
 use crate::context::Context;
 use crate::data_files::table::DataFileTable;
 use crate::lifecycle::Lifecycle;
-use crate::state::Removal;
+use crate::state::SweepProgress;
 use detcd_env::Threshold;
 use detcd_proto::etcdserverpb::{ResponseHeader, request_op, response_op};
 use detcd_proto::{Error, Result, etcdserverpb as api, mvccpb};
@@ -30,7 +30,7 @@ enum Progress {
 }
 
 /// A response after its first chunk, with the store's revisions at that time.
-struct BegunRead {
+struct StartedRead {
     revision: i64,
     compacted: i64,
     response: PendingResponse,
@@ -55,14 +55,14 @@ impl Reader<'_> {
 
     /// The memory needed for the request and the response so far.
     #[inline]
-    fn bytes_with(&self, response: &PendingResponse) -> usize {
+    fn needed_bytes(&self, response: &PendingResponse) -> usize {
         self.request_bytes + self.caller.permit.response_bytes(response.size())
     }
 
     /// Whether the response is complete and its memory could be reserved.
     #[inline]
-    fn has_all_of(&self, response: &PendingResponse) -> bool {
-        response.is_complete() && self.caller.permit.try_reserve(self.bytes_with(response))
+    fn is_complete_and_reserved(&self, response: &PendingResponse) -> bool {
+        response.is_complete() && self.caller.permit.try_reserve(self.needed_bytes(response))
     }
 }
 
@@ -72,7 +72,7 @@ pub struct KvService {
     pub(crate) trusted: TrustedState,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
-    pub(crate) removal: Arc<Removal>,
+    pub(crate) sweep_progress: Arc<SweepProgress>,
     pub(crate) files: Arc<DataFileTable>,
     pub(crate) consensus: Arc<Consensus>,
     pub(crate) proposer: Arc<Proposer>,
@@ -127,20 +127,20 @@ impl KvService {
         open: impl Fn(&StateMachine) -> Result<PendingResponse>,
     ) -> Result<(i64, response_op::Response)> {
         let reader = Reader::new(caller, true);
-        let begun = self.begin_read(&open)?;
+        let started = self.begin_read(&open)?;
 
         // Most responses fit in their first chunk. Boxing the slow path keeps their futures small.
-        if reader.has_all_of(&begun.response) {
-            return Ok((begun.revision, self.finish(begun.response, true)));
+        if reader.is_complete_and_reserved(&started.response) {
+            return Ok((started.revision, self.finish(started.response, true)));
         }
-        Box::pin(self.read_long(reader, open, begun)).await
+        Box::pin(self.read_long(reader, open, started)).await
     }
 
     /// Reads the first chunk of a response. An incomplete one pins its revision against compaction.
     fn begin_read(
         &self,
         open: impl Fn(&StateMachine) -> Result<PendingResponse>,
-    ) -> Result<BegunRead> {
+    ) -> Result<StartedRead> {
         let state = self.trusted.read()?;
 
         let mut response = open(&state)?;
@@ -151,7 +151,11 @@ impl KvService {
             Err(error) => return Err(error),
         }
         let store = &state.store;
-        Ok(BegunRead { revision: store.revision(), compacted: store.compact_revision(), response })
+        Ok(StartedRead {
+            revision: store.revision(),
+            compacted: store.compact_revision(),
+            response,
+        })
     }
 
     /// Completes a read that needs several chunks, a value from disk, or more memory. The read goes
@@ -164,11 +168,11 @@ impl KvService {
         &self,
         reader: Reader<'_>,
         open: impl Fn(&StateMachine) -> Result<PendingResponse>,
-        mut begun: BegunRead,
+        mut started: StartedRead,
     ) -> Result<(i64, response_op::Response)> {
         let mut queue_slot: Option<QueueSlot> = None;
-        while !reader.has_all_of(&begun.response) {
-            let BegunRead { revision, compacted, mut response } = begun;
+        while !reader.is_complete_and_reserved(&started.response) {
+            let StartedRead { revision, compacted, mut response } = started;
             let queued =
                 queue_slot.get_or_insert_with(|| reader.caller.permit.queue(WorkKind::Read, 1));
 
@@ -178,7 +182,8 @@ impl KvService {
                     Ok(Progress::Complete) => return Ok((revision, self.finish(response, true))),
                     Ok(Progress::NeedsMemory(bytes)) => {
                         drop(response);
-                        Box::pin(self.reserve_whole(reader, &open, bytes, queue_slot.take())).await
+                        Box::pin(self.reserve_for_response(reader, &open, bytes, queue_slot.take()))
+                            .await
                     }
                     Err(error) => Err(error),
                 }
@@ -196,14 +201,14 @@ impl KvService {
                     if self.trusted.read()?.store.compact_revision() != compacted => {}
                 waited => waited?,
             }
-            begun = self.begin_read(&open)?;
+            started = self.begin_read(&open)?;
         }
-        Ok((begun.revision, self.finish(begun.response, true)))
+        Ok((started.revision, self.finish(started.response, true)))
     }
 
     /// Measures the whole response, and waits until that much memory is reserved. `reached_bytes`
     /// is the amount that the previous attempt failed to reserve.
-    async fn reserve_whole(
+    async fn reserve_for_response(
         &self,
         reader: Reader<'_>,
         open: impl Fn(&StateMachine) -> Result<PendingResponse>,
@@ -213,7 +218,7 @@ impl KvService {
         let permit = &reader.caller.permit;
         permit.shrink_to(reader.request_bytes);
 
-        let BegunRead { response: mut measured, .. } = self.begin_read(|state| {
+        let StartedRead { response: mut measured, .. } = self.begin_read(|state| {
             let mut response = open(state)?;
             response.measure_only();
             Ok(response)
@@ -224,7 +229,7 @@ impl KvService {
 
         // Sorting a range needs extra memory that cannot be measured in advance. If the failed
         // attempt needed more than the measured size, reserve 25% more than that attempt needed.
-        let whole_bytes = reader.bytes_with(&measured);
+        let whole_bytes = reader.needed_bytes(&measured);
         let bytes = if whole_bytes >= reached_bytes { whole_bytes } else { reached_bytes / 4 * 5 };
 
         // Leave the fair queue before waiting: the calls that hold the memory may be queued behind
@@ -241,7 +246,7 @@ impl KvService {
         reader: Reader<'_>,
     ) -> Result<Progress> {
         loop {
-            let bytes = reader.bytes_with(response);
+            let bytes = reader.needed_bytes(response);
             if !reader.caller.permit.try_reserve(bytes) {
                 return Ok(Progress::NeedsMemory(bytes));
             }
@@ -255,15 +260,15 @@ impl KvService {
     /// Yields to other tasks, then reads the next chunk of a response.
     async fn step(&self, response: &mut PendingResponse, reader: Reader<'_>) -> Result<()> {
         detcd_env::yield_now().await;
-        self.when_readable(|state| {
+        self.retry_until_readable(|state| {
             if reader.is_read_only {
-                state.auth.is_unchanged(&reader.caller.identity)?;
+                state.auth.check_unchanged(&reader.caller.identity)?;
             }
             response.resume_read(&state.store, &mut CHUNK_KEYS.get())
         })
         .await?;
 
-        self.trusted.cache_queues(response.take_creations());
+        self.trusted.cache_queues(response.take_creation_orders());
         Ok(())
     }
 
@@ -324,7 +329,7 @@ impl KvService {
             // Other tasks run before the state is locked again.
             caller.permit.pace(WorkKind::Read).await;
             let before = cursor.clone();
-            let chunk = self.when_readable(|state| {
+            let chunk = self.retry_until_readable(|state| {
                 state.auth.may_read(
                     &caller.identity.long_lived(),
                     &request.key,
@@ -352,7 +357,7 @@ impl KvService {
     ///
     /// # Errors
     /// Returns any error from `read`, or `Timeout` if the disk is too slow.
-    async fn when_readable<T>(
+    async fn retry_until_readable<T>(
         &self,
         mut read: impl FnMut(&StateMachine) -> Result<T>,
     ) -> Result<T> {
@@ -367,7 +372,7 @@ impl KvService {
             let round = self.files.corruption.round();
             let response = tokio::select! {
                 biased;
-                response = self.files.when_fetched(&mut attempt) => response,
+                response = self.files.read_with_fetch(&mut attempt) => response,
                 () = self.context.clock.sleep_until(until) => return Err(Error::Timeout),
             };
             match response {
@@ -394,7 +399,7 @@ impl KvService {
         if !serializable {
             self.consensus.linearizable_barrier().await?;
         }
-        next_step(&caller.identity).await;
+        preempt_client_request(&caller.identity).await;
         Ok(())
     }
 
@@ -500,21 +505,25 @@ impl KvService {
         };
 
         if !response.is_complete() {
-            Box::pin(self.read_written(&mut response, reader)).await.map_err(after_apply)?;
+            Box::pin(self.read_write_response(&mut response, reader)).await.map_err(after_apply)?;
         }
         Ok(self.finish(*response, false))
     }
 
     /// Reads the rest of the response to a write. Its memory was reserved before the proposal, but
     /// other writes may have made it larger since.
-    async fn read_written(&self, response: &mut PendingResponse, reader: Reader<'_>) -> Result<()> {
+    async fn read_write_response(
+        &self,
+        response: &mut PendingResponse,
+        reader: Reader<'_>,
+    ) -> Result<()> {
         // Most of these responses are small, and incomplete only because the applier ran out of its
         // key budget, so read one chunk before waiting for memory or in the fair queue.
         self.step(response, reader).await?;
 
         let permit = &reader.caller.permit;
         while !response.is_complete() {
-            permit.wait_for(reader.bytes_with(response)).await?;
+            permit.wait_for(reader.needed_bytes(response)).await?;
             let _queue_slot = permit.acquire(WorkKind::Read).await;
             self.resume_read(response, reader).await?;
         }
@@ -539,7 +548,7 @@ impl KvService {
         };
 
         if physical {
-            let done = self.removal.wait_done(revision);
+            let done = self.sweep_progress.wait_done(revision);
             let stopped = self.lifecycle.stopped();
             tokio::select! {
                 biased;

@@ -32,7 +32,7 @@ use std::time::Duration;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The number of random lease IDs to try before returning `LeaseExists`.
-const DRAWS_MAX: usize = 8;
+const ID_ATTEMPTS_MAX: usize = 8;
 
 /// The remaining and the granted TTL of a lease, in seconds.
 struct Ttls {
@@ -86,7 +86,7 @@ impl LeaseService {
         request: api::LeaseGrantRequest,
     ) -> Result<api::LeaseGrantResponse> {
         let ttl = self.trusted.read()?.lessor.granted_ttl(request.ttl);
-        for draw in 1.. {
+        for attempt in 1.. {
             let id = match request.id {
                 // A random positive ID.
                 0 => (self.rng.next_id(&*self.context.clock) >> 1).max(1).cast_signed(),
@@ -99,7 +99,7 @@ impl LeaseService {
                     return Ok(response);
                 }
                 Ok(other) => unreachable!("unexpected lease grant response: {other:?}"),
-                Err(Error::LeaseExists) if request.id == 0 && draw < DRAWS_MAX => {}
+                Err(Error::LeaseExists) if request.id == 0 && attempt < ID_ATTEMPTS_MAX => {}
                 Err(error) => return Err(error),
             }
         }
@@ -147,10 +147,10 @@ impl LeaseService {
         let first_leader = self.status.view().leader;
         loop {
             self.lifecycle.check_running()?;
-            let response = self.keep_alives.enter(id, caller.permit.queue(WorkKind::Renewal, 1));
+            let response = self.keep_alives.enqueue(id, caller.permit.queue(WorkKind::Renewal, 1));
             match response.await.map_err(|_| Error::Stopped)? {
                 // The leader can't tell a missing lease from one whose grant it has yet to apply.
-                Ok(RETRY_LATER) if Box::pin(self.is_gone(id)).await? => return Ok(0),
+                Ok(RETRY_LATER) if Box::pin(self.is_provably_absent(id)).await? => return Ok(0),
                 Ok(RETRY_LATER) => {}
                 Ok(ttl) => return Ok(ttl),
                 Err(Error::LeaderChanged) if self.is_unreachable(first_leader, started) => {
@@ -218,7 +218,7 @@ impl LeaseService {
             }
 
             let exists_locally = self.trusted.read()?.lessor.exists(id);
-            if !exists_locally && self.is_gone(id).await? {
+            if !exists_locally && self.is_provably_absent(id).await? {
                 return Ok(None);
             }
             self.context.clock.sleep(RETRY_PAUSE).await;
@@ -228,7 +228,7 @@ impl LeaseService {
     /// Whether a lease provably does not exist, which only a member that has applied all committed
     /// entries can tell. Either this member's disk or the leader's may be slow or hung, so the
     /// first answer counts. Returns false if the caller should retry.
-    async fn is_gone(&self, id: i64) -> Result<bool> {
+    async fn is_provably_absent(&self, id: i64) -> Result<bool> {
         let leader = self.status.view().leader;
         let forward_to_leader = async {
             // Catching up is usually quick, and saves one RPC per lease.
@@ -236,7 +236,7 @@ impl LeaseService {
             self.forward_time_to_live(id).await
         };
 
-        let is_gone = tokio::select! {
+        let is_provably_absent = tokio::select! {
             biased;
             caught_up = self.consensus.linearizable_barrier() => {
                 caught_up.and_then(|()| Ok(!self.trusted.read()?.lessor.exists(id)))
@@ -244,16 +244,20 @@ impl LeaseService {
             Ok(found) = forward_to_leader => Ok(found.is_none()),
             () = self.leader_replaced(leader) => Ok(false),
         };
-        if is_gone.as_ref().is_err_and(is_transient) { Ok(false) } else { is_gone }
+        if is_provably_absent.as_ref().is_err_and(is_transient) {
+            Ok(false)
+        } else {
+            is_provably_absent
+        }
     }
 
     /// The keys of a lease between two entries, or `None` if it does not exist.
     async fn await_attached_keys(&self, caller: &Caller, id: i64) -> Result<Option<Vec<Bytes>>> {
         loop {
-            match caller.permit.make(|| self.attached_keys(caller, id)).await? {
+            match caller.permit.build_response(|| self.attached_keys(caller, id)).await? {
                 AttachedKeys::Listed(keys) => return Ok(keys),
                 // Wait for the partly applied entry to finish, and try again.
-                AttachedKeys::Changing => drop(self.trusted.between_entries().await?),
+                AttachedKeys::Changing => drop(self.trusted.read_between_entries().await?),
             }
         }
     }
@@ -300,7 +304,7 @@ impl LeaseService {
     pub async fn list(&self, caller: &Caller) -> Result<api::LeaseLeasesResponse> {
         let caller = &self.permissions.catch_up(caller).await?;
 
-        let ids = caller.permit.make(|| self.lease_ids(caller)).await?;
+        let ids = caller.permit.build_response(|| self.lease_ids(caller)).await?;
         let leases = ids.into_iter().map(|id| api::LeaseStatus { id }).collect();
         Ok(api::LeaseLeasesResponse { header: Some(self.status.header()), leases })
     }

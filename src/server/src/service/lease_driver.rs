@@ -248,7 +248,7 @@ impl LeaseDriver {
                 }
                 ttls.push(match deadlines.renew(id, now) {
                     Ok(renewed) => {
-                        if renewed.must_reset {
+                        if renewed.must_reset_ttl {
                             // A remaining TTL of 0 clears the value saved by a lease checkpoint.
                             resets.push(remaining(renewed.grant, 0));
                             reset_positions.push(ttls.len());

@@ -32,12 +32,9 @@ impl LockService {
         let prefix = queue_prefix(&request.name);
         let lease =
             self.queues.session_lease(caller, request.lease, &prefix, &prefix_end(&prefix)).await?;
-        let entered =
+        let entry =
             self.queues.join_and_wait(caller, &prefix, lease, Bytes::new(), on_wait).await?;
-        Ok(entered.map(|entered| LockResponse {
-            header: Some(entered.header),
-            key: entered.queue_key.key,
-        }))
+        Ok(entry.map(|entry| LockResponse { header: Some(entry.header), key: entry.queue_key.key }))
     }
 
     /// Releases the lock that `key` holds, or leaves its queue.

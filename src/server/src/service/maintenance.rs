@@ -45,7 +45,7 @@ pub fn storage_version(members: &Members) -> &str {
 /// Where the result of HashKV comes from.
 enum KvHash {
     /// The store saved the hash during a compaction.
-    Kept(HashResult),
+    Cached(HashResult),
     /// The hash must be computed from the records.
     Pending(HashCursor),
 }
@@ -154,14 +154,14 @@ impl MaintenanceService {
         let (header, hash) = {
             let state = self.state.read();
             let hash = match state.store.hash_before_compaction(revision) {
-                Some(kept) => KvHash::Kept(kept),
+                Some(kept) => KvHash::Cached(kept),
                 None => KvHash::Pending(HashCursor::new(&state.store, revision)?),
             };
             (Some(self.status.header_at(state.store.revision())), hash)
         };
 
         let result = match hash {
-            KvHash::Kept(kept) => kept,
+            KvHash::Cached(kept) => kept,
             KvHash::Pending(mut cursor) => loop {
                 let step = cursor.step(&self.state.read().store, HASH_STEP_RECORDS.get())?;
                 if let Some(result) = step {
@@ -307,7 +307,7 @@ impl MaintenanceService {
     /// # Errors
     /// Fails if authentication is enabled and the caller no longer has the `root` role.
     pub fn authorize_backup_chunk(&self, caller: &Caller) -> Result<()> {
-        self.state.read().auth.is_admin(&caller.identity)
+        self.state.read().auth.check_admin(&caller.identity)
     }
 
     /// Records the duration of a backup that has just finished.

@@ -61,7 +61,7 @@ impl Permissions {
         caller: &Caller,
         is_permitted: impl Fn(&Authorizer) -> Result<()>,
     ) -> Result<()> {
-        next_step(&caller.identity).await;
+        preempt_client_request(&caller.identity).await;
         if self.check_now(caller, &is_permitted).is_ok() {
             return Ok(());
         }
@@ -84,9 +84,9 @@ impl Permissions {
             caller = Cow::Owned(Box::pin(self.catch_up(&caller)).await?);
         }
 
-        let needs = operations::of(op).needs;
+        let required_access = operations::of(op).required_access;
         self.check(&caller, |authorizer| {
-            authorizer.check(&needs)?;
+            authorizer.check(&required_access)?;
             // Require a user. Otherwise, an anonymous caller could append a transaction to the Raft
             // log as long as it touched no keys.
             if writes_keys { authorizer.check(&RequiredAccess::User) } else { Ok(()) }
@@ -101,7 +101,7 @@ impl Permissions {
         caller: &Caller,
         is_permitted: impl Fn(&Authorizer) -> Result<()>,
     ) -> Result<()> {
-        let state = self.state.known().ok_or(Error::NotServing)?;
+        let state = self.state.read_if_joined().ok_or(Error::NotServing)?;
         is_permitted(&state.authorizer(&caller.identity))
     }
 
@@ -187,7 +187,7 @@ impl Permissions {
 ///
 /// The member's own tasks are never paused. They share a thread in production too.
 #[track_caller]
-pub(crate) fn next_step(identity: &Identity) -> impl Future<Output = ()> {
+pub(crate) fn preempt_client_request(identity: &Identity) -> impl Future<Output = ()> {
     let preemption = preemption_point();
     async move {
         if *identity != Identity::Server {

@@ -1,7 +1,7 @@
 //! Checks a request, proposes it, and waits until this member has applied it.
 
 use super::feature_versions::FeatureVersions;
-use super::permissions::{Caller, Permissions, next_step};
+use super::permissions::{Caller, Permissions, preempt_client_request};
 use super::trusted_state::TrustedState;
 use super::write_admission::WriteAdmission;
 use crate::admission::QueueSlot;
@@ -43,7 +43,7 @@ const FAILED_WRITE_MIN: Duration = Duration::from_millis(500);
 struct FailureCounter<'a> {
     context: &'a Context,
     started_at: MonotonicTime,
-    is_of_client: bool,
+    is_client_request: bool,
     is_settled: bool,
 }
 
@@ -54,7 +54,8 @@ impl Drop for FailureCounter<'_> {
         }
 
         self.context.metrics.proposals_failed_total.inc();
-        if self.is_of_client && self.context.clock.now() - self.started_at >= FAILED_WRITE_MIN {
+        if self.is_client_request && self.context.clock.now() - self.started_at >= FAILED_WRITE_MIN
+        {
             self.context.recorder.record(&recorder::Event::WriteFailed);
         }
     }
@@ -81,7 +82,7 @@ impl Proposer {
 
         // The state may have changed while this request was waiting, so check its integrity and the
         // quota last.
-        next_step(&caller.identity).await;
+        preempt_client_request(&caller.identity).await;
         self.check_against_state(&op)?;
 
         self.submit(&caller.identity, op, Some(queue_slot)).await
@@ -154,19 +155,20 @@ impl Proposer {
             return Err(Error::RequestTooLarge);
         }
 
-        let (id, response) = self.enter(bytes, queue_slot)?;
+        let (id, response) = self.register(bytes, queue_slot)?;
 
         // Sending to a bounded channel may suspend any task, including the member's own.
         preemption_point().await;
 
         // Lost client proposals are retried. Internal ones are not, because a decision made as the
         // leader of one term may be wrong in the next.
-        let is_of_client = *identity != Identity::Server;
+        let is_client_request = *identity != Identity::Server;
         let data = request::encode_with_nonce(id, self.context.clock.nonce(), identity, op);
-        self.consensus.send(Event::Propose { id, data, again: is_of_client }).await?;
+        self.consensus.send(Event::Propose { id, data, may_resend: is_client_request }).await?;
 
         let context = &self.context;
-        let mut counter = FailureCounter { context, started_at, is_of_client, is_settled: false };
+        let mut counter =
+            FailureCounter { context, started_at, is_client_request, is_settled: false };
         let response = response.await.map_err(|_| Error::Stopped)?;
         counter.is_settled = !matches!(response, Err(Error::Timeout | Error::NoLeader));
         response
@@ -204,7 +206,7 @@ impl Proposer {
 
     /// Registers a request of `bytes` as pending. Returns its ID for the log entry, and the
     /// receiver of its response. `queue_slot` is held for as long as the request is pending.
-    pub(crate) fn enter(
+    pub(crate) fn register(
         &self,
         bytes: usize,
         queue_slot: Option<QueueSlot>,
@@ -215,7 +217,7 @@ impl Proposer {
         self.lifecycle.check_running()?;
         // Read the clock under the lock, so that a later request never has an earlier deadline.
         let deadline = self.context.clock.now() + self.context.settings.request_timeout();
-        pending.enter(bytes, deadline, queue_slot.map(|queue_slot| Box::new(queue_slot) as _))
+        pending.register(bytes, deadline, queue_slot.map(|queue_slot| Box::new(queue_slot) as _))
     }
 
     /// Records the duration of a request in the metrics.
@@ -234,7 +236,7 @@ impl Proposer {
         if self.feature_versions.is_in_use(feature_version) {
             return Ok(());
         }
-        self.feature_versions.check_known_to_all(feature_version).await?;
+        self.feature_versions.check_supported_by_all(feature_version).await?;
 
         // Record the feature version in the log. The empty string leaves the cluster version
         // unchanged.

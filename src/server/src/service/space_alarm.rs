@@ -59,7 +59,7 @@ impl SpaceAlarm {
     fn check_memory(&self) -> KeyMemory {
         let state = self.state.read();
         let key_bytes = state.key_memory_bytes();
-        let lingering_bytes = state.store.lingering_bytes();
+        let tombstone_bytes = state.store.retained_tombstone_memory_bytes();
         let value_bytes = state.store.resident_bytes().min(self.checkpoints.options.resident_bytes);
         drop(state);
         self.admission.set_store_bytes(key_bytes + value_bytes as usize);
@@ -76,7 +76,7 @@ impl SpaceAlarm {
         // If an operator deletes keys and compacts at that exact revision, the keys stay in memory
         // until the next compaction. That requires another write, which the alarm would reject, so
         // count only a quarter of their memory.
-        let counted_bytes = key_bytes.saturating_sub(lingering_bytes / 4 * 3);
+        let counted_bytes = key_bytes.saturating_sub(tombstone_bytes / 4 * 3);
         let quota_bytes = limit.key_quota_bytes();
         self.context.metrics.key_memory_bytes.set(counted_bytes as i64);
         self.context.metrics.key_memory_quota_bytes.set(quota_bytes as i64);

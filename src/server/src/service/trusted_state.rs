@@ -3,7 +3,7 @@
 use crate::lifecycle::Lifecycle;
 use crate::state::{ReadGuard, State};
 use detcd_proto::{Error, Result};
-use detcd_state::mvcc::Creations;
+use detcd_state::mvcc::CreationOrder;
 use std::sync::Arc;
 
 /// Read access to the state, for as long as it is trusted.
@@ -32,8 +32,8 @@ impl TrustedState {
     }
 
     /// Like `read`, but waits until no entry is partially applied.
-    pub(crate) async fn between_entries(&self) -> Result<ReadGuard<'_>> {
-        self.check(self.state.between_entries().await)
+    pub(crate) async fn read_between_entries(&self) -> Result<ReadGuard<'_>> {
+        self.check(self.state.read_between_entries().await)
     }
 
     /// The check is made under the lock, so no snapshot can replace the state after it.
@@ -42,13 +42,13 @@ impl TrustedState {
         if self.lifecycle.is_trusted() { Ok(state) } else { Err(Error::NotServing) }
     }
 
-    /// See [`State::swaps`].
-    pub(crate) fn swaps(&self) -> u64 {
-        self.state.swaps()
+    /// See [`State::install_count`].
+    pub(crate) fn install_count(&self) -> u64 {
+        self.state.install_count()
     }
 
     /// See [`State::cache_queues`].
-    pub(crate) fn cache_queues(&self, found: Vec<Creations>) {
+    pub(crate) fn cache_queues(&self, found: Vec<CreationOrder>) {
         self.state.cache_queues(found);
     }
 }

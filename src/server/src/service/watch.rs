@@ -41,7 +41,7 @@ pub struct WatchSession {
     /// streams, for example at a quarantine.
     generation: u64,
     /// Completes with the reason when the stream must end.
-    ending: BoxFuture<'static, Error>,
+    end_reason: BoxFuture<'static, Error>,
     ended: bool,
 }
 
@@ -66,15 +66,15 @@ impl WatchService {
     pub fn open(self: &Arc<Self>) -> Result<WatchSession> {
         self.lifecycle.check_running()?;
         let (stream, generation) = {
-            // If a quarantine begins just after this check, `ending` ends the stream.
+            // If a quarantine begins just after this check, `end_reason` ends the stream.
             let _state = self.trusted.read()?;
             let mut hub = self.watchers.hub();
             (hub.open_stream(), hub.generation())
         };
 
         let lifecycle = self.lifecycle.clone();
-        let ending = Box::pin(async move { lifecycle.closing().await });
-        Ok(WatchSession { service: self.clone(), stream, generation, ending, ended: false })
+        let end_reason = Box::pin(async move { lifecycle.closing().await });
+        Ok(WatchSession { service: self.clone(), stream, generation, end_reason, ended: false })
     }
 
     /// Sends events to lagging watchers, sends progress notifications and works off the hub's
@@ -137,8 +137,8 @@ impl WatchService {
     /// counts too.
     async fn catch_up_all(&self) {
         let mut pacer = None;
-        let mut needs = NeededBlocks::default();
-        while self.next_step(&mut needs).await {
+        let mut needed_blocks = NeededBlocks::default();
+        while self.catch_up_step(&mut needed_blocks).await {
             self.pause_after_step(&mut pacer).await;
         }
 
@@ -211,19 +211,19 @@ impl WatchService {
 
     /// Runs one catch-up step, fetching the blocks it needs from disk. Returns whether there is
     /// more to do.
-    async fn next_step(&self, needs: &mut NeededBlocks) -> bool {
+    async fn catch_up_step(&self, needed_blocks: &mut NeededBlocks) -> bool {
         loop {
-            let more = self.files.attempt(needs, || self.step(None));
+            let more = self.files.attempt(needed_blocks, || self.step(None));
             if more {
                 // This attempt made progress, so the blocks it read are no longer needed.
-                needs.release();
+                needed_blocks.release();
             }
-            if !needs.has_missing_blocks() {
+            if !needed_blocks.has_missing_blocks() {
                 return more;
             }
             tokio::select! {
                 biased;
-                () = self.files.fetch(needs) => {}
+                () = self.files.fetch(needed_blocks) => {}
                 never = self.catch_up_during_fetch() => match never {},
             }
         }
@@ -357,7 +357,7 @@ impl WatchSession {
         }
 
         // Nothing is queued. Wait for more, unless the member goes out of service.
-        let error = ready!(self.ending.as_mut().poll(cx));
+        let error = ready!(self.end_reason.as_mut().poll(cx));
         self.ended = true;
         Poll::Ready(Some(Err(error)))
     }

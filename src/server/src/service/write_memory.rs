@@ -17,7 +17,7 @@ const STEP_KEYS: Threshold = Threshold::new("write-memory/step-keys", 512, 1);
 
 /// The memory that a write would need if it were applied to the current state.
 #[derive(Clone, Copy, Default)]
-struct Demand {
+struct MemoryDemand {
     response: ResponseSize,
     /// The memory that apply needs for tombstones, and for the values that `ignore_value` copies.
     apply_bytes: usize,
@@ -57,8 +57,8 @@ pub(super) async fn reserve(trusted: &TrustedState, permit: &Permit, op: &Op) ->
 }
 
 /// Estimates the memory that a put needs for the key's previous value.
-fn of_put(trusted: &TrustedState, put: &PutRequest) -> Result<Demand> {
-    let mut demand = Demand::default();
+fn of_put(trusted: &TrustedState, put: &PutRequest) -> Result<MemoryDemand> {
+    let mut demand = MemoryDemand::default();
     if put.prev_kv {
         demand.response = trusted.read()?.store.size_of_key(&put.key);
     }
@@ -70,8 +70,11 @@ fn of_put(trusted: &TrustedState, put: &PutRequest) -> Result<Demand> {
 }
 
 /// Estimates the memory for a deletion: its tombstones, and the previous values if requested.
-async fn of_deletion(trusted: &TrustedState, deletion: &DeleteRangeRequest) -> Result<Demand> {
-    let mut demand = Demand::default();
+async fn of_deletion(
+    trusted: &TrustedState,
+    deletion: &DeleteRangeRequest,
+) -> Result<MemoryDemand> {
+    let mut demand = MemoryDemand::default();
     if !deletion.range_end.is_empty() {
         demand.apply_bytes = trusted.read()?.store.deletion_bytes(deletion);
     }
@@ -87,7 +90,7 @@ async fn of_deletion(trusted: &TrustedState, deletion: &DeleteRangeRequest) -> R
 }
 
 /// Estimates the memory for the larger branch, because the compare result is not known yet.
-async fn of_txn(trusted: &TrustedState, permit: &Permit, txn: &TxnRequest) -> Result<Demand> {
+async fn of_txn(trusted: &TrustedState, permit: &Permit, txn: &TxnRequest) -> Result<MemoryDemand> {
     let success = of_branch(trusted, permit, &txn.success).await?;
     let failure = of_branch(trusted, permit, &txn.failure).await?;
     Ok(std::cmp::max_by_key(success, failure, |demand| {
@@ -100,8 +103,8 @@ async fn of_branch(
     trusted: &TrustedState,
     permit: &Permit,
     operations: &[RequestOp],
-) -> Result<Demand> {
-    let mut sum = Demand::default();
+) -> Result<MemoryDemand> {
+    let mut sum = MemoryDemand::default();
     for operation in operations {
         let demand = match &operation.request {
             Some(Request::RequestRange(range)) => of_range(trusted, range).await?,
@@ -117,7 +120,7 @@ async fn of_branch(
 }
 
 /// Estimates the memory for the response to a range within a write.
-async fn of_range(trusted: &TrustedState, range: &RangeRequest) -> Result<Demand> {
+async fn of_range(trusted: &TrustedState, range: &RangeRequest) -> Result<MemoryDemand> {
     let is_one_key = range.range_end.is_empty();
     let response = if range.count_only || (is_one_key && range.keys_only) {
         ResponseSize::default()
@@ -131,7 +134,7 @@ async fn of_range(trusted: &TrustedState, range: &RangeRequest) -> Result<Demand
         // Treat an invalid range as empty. The error is reported when the request is applied.
         Box::pin(measure(trusted, range)).await.unwrap_or_default()
     };
-    Ok(Demand { response, apply_bytes: 0 })
+    Ok(MemoryDemand { response, apply_bytes: 0 })
 }
 
 /// Measures a range response incrementally, yielding between steps.

@@ -2,7 +2,7 @@
 //! the decisions of `policy`.
 
 use super::Space;
-use super::policy::{Action, DiskState, Event, Policy, Survey, Voter};
+use super::policy::{Action, DiskState, Event, Policy, Voter, VoterPoll};
 use crate::consensus;
 use crate::consensus::RaftStatus;
 use crate::context::Context;
@@ -67,17 +67,17 @@ impl SpaceDriver {
         if !self.space.lacks_space() {
             return Event::HasSpace;
         }
-        let survey = self.survey(applied).await;
+        let voter_poll = self.poll_voters(applied).await;
 
-        // Measure again, because an unresponsive voter delays the survey and disk space may have
+        // Measure again, because an unresponsive voter delays the poll and disk space may have
         // been freed in the meantime.
         self.space.check_volumes().await;
-        if self.space.lacks_space() { Event::Full(survey) } else { Event::HasSpace }
+        if self.space.lacks_space() { Event::Full(voter_poll) } else { Event::HasSpace }
     }
 
     /// Polls the other voters. Followers learn of commits after the leader, so a voter counts as
     /// current if it has applied `index`, this member's applied index from a moment ago.
-    async fn survey(&self, index: Index) -> Survey {
+    async fn poll_voters(&self, index: Index) -> VoterPoll {
         let voters = self.state.read().members.voters();
         let mut requests = Vec::new();
         for &id in voters.iter().filter(|id| **id != self.context.settings.member_id) {
@@ -85,14 +85,14 @@ impl SpaceDriver {
         }
 
         let others = join_all(requests).await;
-        Survey { voter_count: voters.len(), others, is_leader: self.status.view().is_leader }
+        VoterPoll { voter_count: voters.len(), others, is_leader: self.status.view().is_leader }
     }
 
     /// Checks whether a voter could serve this member's clients.
     async fn probe_voter(&self, id: NodeId, index: Index) -> Voter {
         let Some(Ok(info)) = self.peers.info(id).await else {
             // A voter behind a firewall can't be polled, so assume that it has space. If its disk
-            // is full too, its own survey shows that it is needed, and it keeps serving.
+            // is full too, its own poll shows that it is needed, and it keeps serving.
             let is_inbound_only = self.peers.get(id).is_some_and(|peer| peer.is_inbound_only());
             let is_live = is_inbound_only && self.status.has_leader();
             return if is_live { Voter::Lagging } else { Voter::Unknown };
@@ -101,7 +101,7 @@ impl SpaceDriver {
         if info.member_id != id {
             Voter::Unknown
         } else if info.is_disk_full || info.is_state_untrusted {
-            Voter::Unable
+            Voter::Unavailable
         } else if info.leader == 0 {
             Voter::Unknown
         } else if info.applied < index {

@@ -226,7 +226,7 @@ impl Space {
     }
 
     /// Records a successful WAL write and the size of the next segment.
-    pub(crate) fn log_grew(&self, next_segment_bytes: u64) {
+    pub(crate) fn record_log_write(&self, next_segment_bytes: u64) {
         self.lock().next_segment_bytes = next_segment_bytes;
         self.set(Shortage::LogWrite, false);
     }
@@ -237,7 +237,7 @@ impl Space {
         let _permit = self.log.lock_reserve().await;
         self.set(Shortage::LogVolume, true);
         self.set(Shortage::LogWrite, true);
-        self.log.spend_reserve().await
+        self.log.release_reserve().await
     }
 
     /// The bytes that `lend_reserve` would free.
@@ -251,7 +251,7 @@ impl Space {
     pub(crate) async fn lend_reserve(&self) -> bool {
         let _permit = self.checkpoint_volume().lock_reserve().await;
         self.set(Shortage::ReserveLent, true);
-        self.checkpoint_volume().spend_reserve().await
+        self.checkpoint_volume().release_reserve().await
     }
 
     /// Records that no checkpoint uses the disk reserve anymore, so `check_volumes` may restore it.
@@ -282,7 +282,7 @@ impl Space {
         let segments = if self.has(shortage) { 2 } else { 1 };
         let segment_bytes = self.lock().next_segment_bytes.min(self.options.segment_bytes);
 
-        match volume.restore_reserve(self.wanted_reserve_bytes(), segments * segment_bytes).await {
+        match volume.allocate_reserve(self.wanted_reserve_bytes(), segments * segment_bytes).await {
             Ok(has_space) => self.set(shortage, !has_space),
             Err(error) => {
                 let dir = volume.dir.display();
@@ -362,7 +362,7 @@ mod tests {
     fn disk_reserve_scales_with_wal_segment_and_data_size() {
         let space = space_without_quota();
         let reserve_for = |next_segment_bytes, live_bytes| {
-            space.log_grew(next_segment_bytes);
+            space.record_log_write(next_segment_bytes);
             space.applied(live_bytes, false);
             space.wanted_reserve_bytes()
         };
@@ -475,7 +475,7 @@ mod tests {
         assert!(space.is_disk_full());
 
         // The write succeeds.
-        space.log_grew(SEGMENT_BYTES);
+        space.record_log_write(SEGMENT_BYTES);
         block_on(space.check_volumes());
         assert!(!space.is_disk_full());
         assert_eq!(block_on(space.log.reserved_bytes()), RESERVE_BYTES);

@@ -42,11 +42,11 @@ pub(super) enum DiskState {
 /// The result of a disk check.
 pub(super) enum Event {
     HasSpace,
-    Full(Survey),
+    Full(VoterPoll),
 }
 
 /// The result of polling the other voters while the disk is full.
-pub(super) struct Survey {
+pub(super) struct VoterPoll {
     /// The number of voters, including this member if it is one. 0 if the membership is unknown.
     pub(super) voter_count: usize,
     /// All other voters.
@@ -63,7 +63,7 @@ pub(super) enum Voter {
     /// can't be dialed.
     Lagging,
     /// Its disk is full too, or it has lost data.
-    Unable,
+    Unavailable,
     /// It has not responded, or has no leader.
     Unknown,
 }
@@ -107,25 +107,32 @@ impl Policy {
     /// Processes one event and returns the actions to execute, in order.
     pub(super) fn step(&mut self, now: MonotonicTime, event: Event) -> Vec<Action> {
         let was_draining = self.state == DiskState::Draining;
-        let Event::Full(survey) = event else {
+        let Event::Full(voter_poll) = event else {
             self.state = DiskState::HasSpace;
             return if was_draining { vec![Action::ServeWhenCaughtUp] } else { Vec::new() };
         };
-        assert!(survey.others.len() <= survey.voter_count, "peers must be a subset of the voters");
+        assert!(
+            voter_poll.others.len() <= voter_poll.voter_count,
+            "peers must be a subset of the voters"
+        );
 
         let mut actions = Vec::new();
-        if survey.is_leader
+        if voter_poll.is_leader
             && now >= self.transfer_at
-            && let Some((id, _)) = survey.others.iter().find(|(_, voter)| *voter == Voter::Current)
+            && let Some((id, _)) =
+                voter_poll.others.iter().find(|(_, voter)| *voter == Voter::Current)
         {
             self.transfer_at = now + TRANSFER_ELECTIONS * self.election_timeout;
             actions.push(Action::TransferLeadership(*id));
         }
 
-        self.decide(now, &survey);
+        self.decide(now, &voter_poll);
         let is_draining = self.state == DiskState::Draining;
         if is_draining && !was_draining {
-            assert!(survey.others.len() >= majority(survey.voter_count), "no quorum is left");
+            assert!(
+                voter_poll.others.len() >= majority(voter_poll.voter_count),
+                "no quorum is left"
+            );
             actions.push(Action::Drain);
         } else if was_draining && !is_draining {
             actions.push(Action::ServeNow);
@@ -135,17 +142,17 @@ impl Policy {
 
     /// Chooses the state of a member whose disk is full. While unresponsive voters could still
     /// complete a quorum, the state is kept for up to `SILENCE_ELECTIONS`.
-    fn decide(&mut self, now: MonotonicTime, survey: &Survey) {
+    fn decide(&mut self, now: MonotonicTime, voter_poll: &VoterPoll) {
         if self.state == DiskState::HasSpace {
             self.state = DiskState::Deciding;
             self.silent_since = now;
         }
 
-        let quorum = majority(survey.voter_count);
-        let able = survey.count(Voter::Current) + survey.count(Voter::Lagging);
-        let may_become_quorum = able + survey.count(Voter::Unknown) >= quorum;
+        let quorum = majority(voter_poll.voter_count);
+        let available = voter_poll.count(Voter::Current) + voter_poll.count(Voter::Lagging);
+        let may_become_quorum = available + voter_poll.count(Voter::Unknown) >= quorum;
         let is_overdue = now - self.silent_since >= SILENCE_ELECTIONS * self.election_timeout;
-        if able >= quorum {
+        if available >= quorum {
             self.state = DiskState::Draining;
             self.silent_since = now;
         } else if !may_become_quorum || is_overdue {
@@ -154,7 +161,7 @@ impl Policy {
     }
 }
 
-impl Survey {
+impl VoterPoll {
     fn count(&self, wanted: Voter) -> usize {
         self.others.iter().filter(|(_, voter)| *voter == wanted).count()
     }
@@ -179,15 +186,15 @@ mod tests {
         now: MonotonicTime,
     }
 
-    fn survey(role: &str, words: &[String]) -> Survey {
+    fn voter_poll(role: &str, words: &[String]) -> VoterPoll {
         let voters = words.iter().map(|word| match word.as_str() {
             "current" => Voter::Current,
             "lagging" => Voter::Lagging,
-            "unable" => Voter::Unable,
+            "unable" => Voter::Unavailable,
             "unknown" => Voter::Unknown,
             other => panic!("no such voter: {other}"),
         });
-        Survey {
+        VoterPoll {
             voter_count: words.len() + usize::from(role != "learner"),
             others: (2..).zip(voters).collect(),
             is_leader: role == "leader",
@@ -208,7 +215,7 @@ mod tests {
                     return Ok(String::new());
                 }
                 Command::Space => Event::HasSpace,
-                Command::Full(role, words) => Event::Full(survey(role, words)),
+                Command::Full(role, words) => Event::Full(voter_poll(role, words)),
             };
             let actions = self.policy.step(self.now, event);
             Ok(format!("{:?} {actions:?}", self.policy.state()))

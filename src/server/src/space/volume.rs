@@ -46,7 +46,7 @@ impl Volume {
 
     /// Restores the reserve to `reserve_bytes`, provided that `spare_bytes` remain free. Returns
     /// false if there is not enough space.
-    pub(super) async fn restore_reserve(
+    pub(super) async fn allocate_reserve(
         &self,
         reserve_bytes: u64,
         spare_bytes: u64,
@@ -59,12 +59,12 @@ impl Volume {
         if missing_bytes == 0 {
             return Ok(true);
         }
-        self.reserve.restore(reserve_bytes).await
+        self.reserve.allocate(reserve_bytes).await
     }
 
     /// Frees the reserve. Returns false if there is none.
-    pub(super) async fn spend_reserve(&self) -> bool {
-        self.reserve.spend().await.unwrap_or_else(|error| {
+    pub(super) async fn release_reserve(&self) -> bool {
+        self.reserve.release().await.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to release the disk reserve");
             false
         })

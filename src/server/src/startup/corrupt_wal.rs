@@ -21,13 +21,13 @@ pub(crate) async fn repair(
     let Some(salvage) = Salvage::read(data_dir, votes).await? else { return Err(damage.into()) };
 
     // Lost data can be recovered only from other voters.
-    let me = salvage.metadata.member_id;
+    let own_id = salvage.metadata.member_id;
     let voters = &salvage.members.voters;
     // Prefer what was recorded, then the salvaged membership, and finally the configuration.
     let has_others = match salvage.is_alone {
         Some(is_alone) => !is_alone,
         None if voters.is_empty() => config.initial_cluster.len() > 1,
-        None => voters.iter().any(|voter| *voter != me),
+        None => voters.iter().any(|voter| *voter != own_id),
     };
     let damage = damage.summary();
     if salvage.loss != Loss::None && (!has_others || config.force_new_cluster) {
@@ -38,7 +38,7 @@ pub(crate) async fn repair(
         )));
     }
 
-    let kept_index = salvage.kept().1;
+    let kept_index = salvage.last_kept_entry().1;
     let last_index = salvage.last_index;
     match salvage.loss {
         Loss::None => {

@@ -40,7 +40,7 @@ pub(crate) async fn import_if_needed(
 ) -> Result<(), StartError> {
     let root = &config.data_dir;
     let has_database = has_etcd_database(&**disk, root).await?;
-    let was_interrupted = disk.exists(&root.join(OLD_MEMBER)).await.map_err(failed_in(root))?;
+    let was_interrupted = disk.exists(&root.join(OLD_MEMBER)).await.map_err(io_error_in(root))?;
 
     if has_database || was_interrupted {
         let _lock = detcd_storage::lock_directory(&**disk, root).await?;
@@ -60,7 +60,7 @@ pub(crate) async fn import_if_needed(
     }
 
     if let Some(dir) = &config.wal_dir
-        && !etcd_wal::segments(&**disk, dir).await.map_err(failed_in(root))?.is_empty()
+        && !etcd_wal::segments(&**disk, dir).await.map_err(io_error_in(root))?.is_empty()
     {
         return Err(reject(etcd_wal_error(&**disk, config, dir).await));
     }
@@ -105,13 +105,13 @@ async fn begin_conversion(
 
     // An interrupted start may have left unfinished files.
     if let Some(wal_dir) = &config.wal_dir {
-        remove_files(&**disk, &wal_dir.join(STAGING)).await.map_err(failed_in(root))?;
+        remove_files(&**disk, &wal_dir.join(STAGING)).await.map_err(io_error_in(root))?;
     }
-    remove_files(&**disk, &staging).await.map_err(failed_in(root))?;
+    remove_files(&**disk, &staging).await.map_err(io_error_in(root))?;
 
     make_staging(disk, config, &database, log, staging).await?;
-    disk.rename(&member, &old_member).await.map_err(failed_in(root))?;
-    disk.sync_dir(root).await.map_err(failed_in(root))
+    disk.rename(&member, &old_member).await.map_err(io_error_in(root))?;
+    disk.sync_dir(root).await.map_err(io_error_in(root))
 }
 
 /// Moves the staged files into place. It skips the steps that are done, so it also continues a
@@ -121,41 +121,41 @@ async fn finish_conversion(disk: &dyn Disk, config: &ServerConfig) -> Result<(),
     let member = root.join("member");
     let staging = root.join(STAGING);
 
-    if !disk.exists(&member).await.map_err(failed_in(root))? {
-        if !disk.exists(&staging.join("member")).await.map_err(failed_in(root))? {
+    if !disk.exists(&member).await.map_err(io_error_in(root))? {
+        if !disk.exists(&staging.join("member")).await.map_err(io_error_in(root))? {
             return Err(reject(format!(
                 "{} has etcd's old files ({OLD_MEMBER}) but no member directory: finish the \
                  import, or move {OLD_MEMBER} away to start without data",
                 root.display()
             )));
         }
-        disk.rename(&staging.join("member"), &member).await.map_err(failed_in(root))?;
-        disk.sync_dir(root).await.map_err(failed_in(root))?;
+        disk.rename(&staging.join("member"), &member).await.map_err(io_error_in(root))?;
+        disk.sync_dir(root).await.map_err(io_error_in(root))?;
         let database = root.join(DATABASE);
         let from = database.display();
         tracing::info!(%from, "converted a data directory that etcd's tools had restored");
     }
     if let Some(dir) = &config.wal_dir {
-        move_log(disk, dir).await.map_err(failed_in(root))?;
+        move_log(disk, dir).await.map_err(io_error_in(root))?;
     }
 
     // Scripts delete `member` before they join or restore again. etcd's old files move into it,
     // so that they are deleted too.
     let kept = member.join(OLD_MEMBER);
-    if disk.exists(&staging).await.map_err(failed_in(root))?
-        && !disk.exists(&kept).await.map_err(failed_in(root))?
+    if disk.exists(&staging).await.map_err(io_error_in(root))?
+        && !disk.exists(&kept).await.map_err(io_error_in(root))?
     {
         if let Err(error) = disk.rename(&root.join(OLD_MEMBER), &kept).await {
             tracing::warn!(%error, to = %kept.display(), "cannot move etcd's old files");
         }
-        disk.sync_dir(&member).await.map_err(failed_in(root))?;
-        disk.sync_dir(root).await.map_err(failed_in(root))?;
+        disk.sync_dir(&member).await.map_err(io_error_in(root))?;
+        disk.sync_dir(root).await.map_err(io_error_in(root))?;
     }
     Ok(())
 }
 
 /// Returns a function for `map_err`, which reports an I/O error in the directory `dir`.
-fn failed_in(dir: &Path) -> impl Fn(io::Error) -> StartError {
+fn io_error_in(dir: &Path) -> impl Fn(io::Error) -> StartError {
     move |error| reject(format!("inspecting {}: {error}", dir.display()))
 }
 
@@ -181,10 +181,10 @@ async fn fresh_log(
     database: &Path,
 ) -> Result<FreshLog, StartError> {
     let dir = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-    if etcd_wal::segments(disk, &dir).await.map_err(failed_in(&dir))?.is_empty() {
+    if etcd_wal::segments(disk, &dir).await.map_err(io_error_in(&dir))?.is_empty() {
         return Err(reject(separate_wal_message(disk, config, database, &dir).await));
     }
-    let log = etcd_wal::read_fresh(disk, &dir).await.map_err(failed_in(&dir))?;
+    let log = etcd_wal::read_fresh(disk, &dir).await.map_err(io_error_in(&dir))?;
     match log {
         Some(log) => Ok(log),
         None => Err(reject(used_database_message(disk, config, database).await)),
@@ -255,8 +255,8 @@ async fn make_staging(
         )));
     }
 
-    let made = restore_as(disk.clone(), &backup, &options, members, log.member_id);
-    made.await.map(drop).map_err(reject)
+    let created = restore_as(disk.clone(), &backup, &options, members, log.member_id);
+    created.await.map(drop).map_err(reject)
 }
 
 fn reject(detail: impl ToString) -> StartError {
@@ -345,8 +345,8 @@ mod tests {
         let dir = Path::new("/log");
         let staging = Path::new("/log/from-etcd");
         let metadata = WalMetadata { cluster_id: 1, member_id: 2 };
-        let made = Wal::create(disk.clone(), staging, metadata, WalOptions::default());
-        block_on(made).map(drop).unwrap();
+        let created = Wal::create(disk.clone(), staging, metadata, WalOptions::default());
+        block_on(created).map(drop).unwrap();
         block_on(disk.create(&dir.join(FIRST))).unwrap();
         mem.set_contents(&dir.join(FIRST), ETCD_SEGMENT.to_vec());
         assert_eq!(block_on(etcd_wal::segments(&*disk, dir)).unwrap(), [FIRST]);

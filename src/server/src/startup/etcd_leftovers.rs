@@ -39,9 +39,9 @@ pub(super) async fn resolve(
         Err(_) => false,
     };
 
-    let inside = member.join("wal");
+    let default_dir = member.join("wal");
     let mut segments = Vec::new();
-    for dir in config.wal_dir.iter().chain([&inside]) {
+    for dir in config.wal_dir.iter().chain([&default_dir]) {
         let names =
             etcd_wal::segments(disk, dir).await.map_err(|error| unreadable(&member, error))?;
         let is_fresh = !names.is_empty()

@@ -9,17 +9,21 @@ use super::server_config::ServerConfig;
 use super::start_error::StartError;
 use detcd_state::membership::{Members, member_id};
 
-/// Checks the name of this member against its data. `me` is the ID in the log.
+/// Checks the name of this member against its data. `own_id` is the ID in the log.
 ///
 /// # Errors
 /// Fails if the data belongs to another member in `--initial-cluster`.
-pub(crate) fn check(config: &ServerConfig, me: u64, members: &Members) -> Result<(), StartError> {
-    let recorded = members.get(me).filter(|member| !member.name.is_empty());
+pub(crate) fn check(
+    config: &ServerConfig,
+    own_id: u64,
+    members: &Members,
+) -> Result<(), StartError> {
+    let recorded = members.get(own_id).filter(|member| !member.name.is_empty());
     let owner = match recorded {
         Some(member) if member.name == config.name => return Ok(()),
         Some(member) => Some(member.name.as_str()),
         // No name has been published yet, but an initial member's name can be found from its ID.
-        None => initial_member(config, me).filter(|name| *name != config.name),
+        None => initial_member(config, own_id).filter(|name| *name != config.name),
     };
     let Some(owner) = owner else { return Ok(()) };
 

@@ -133,15 +133,15 @@ async fn match_members<'a>(
     config: &'a ServerConfig,
     members: &[Member],
 ) -> Result<Vec<&'a str>, StartError> {
-    let named = &config.initial_cluster;
-    if named.len() != members.len() {
+    let initial_cluster = &config.initial_cluster;
+    if initial_cluster.len() != members.len() {
         return reject_peer_urls(config, "member count is unequal");
     }
 
     let mut names = Vec::new();
     for member in members {
         let mut comparisons = Vec::new();
-        for (name, urls) in named {
+        for (name, urls) in initial_cluster {
             // An entry with exactly the URLs of a member belongs to that member. Only the remaining
             // entries are matched by resolving their host names.
             let is_taken = members.iter().any(|other| has_urls(other, urls));

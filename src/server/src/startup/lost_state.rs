@@ -9,7 +9,7 @@
 use super::join::fetch_members;
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
-use crate::integrity::repair::alone;
+use crate::integrity::repair::unrepairable_error;
 use detcd_env::Env;
 use detcd_raft::EntryKind;
 use detcd_state::apply::{Position, StateMachine, recorded_members, request};
@@ -37,7 +37,7 @@ pub(crate) async fn open(
     env: &Env,
     corruption: StorageError,
 ) -> Result<LostState, StartError> {
-    let opened = Wal::open_rest(env.disk.clone(), &data_dir.wal_dir(), options).await;
+    let opened = Wal::open_without_checkpoint(env.disk.clone(), &data_dir.wal_dir(), options).await;
     let (wal, log, base) = opened?;
     let readable = readable_manifests(data_dir).await?;
 
@@ -49,9 +49,9 @@ pub(crate) async fn open(
     let Some(position) = position(base, &log, &own) else { return Err(corruption.into()) };
 
     let members = members(&readable, &log, config, env).await?;
-    let me = log.metadata.member_id;
-    if !members.iter().any(|member| member.id != me) {
-        return Err(alone(corruption).into());
+    let own_id = log.metadata.member_id;
+    if !members.iter().any(|member| member.id != own_id) {
+        return Err(unrepairable_error(corruption).into());
     }
 
     tracing::error!(
@@ -85,12 +85,12 @@ fn applied_position(manifest: &Manifest) -> Position {
 /// Checks that the log reaches at least as far as the checkpoints that were made from it. Otherwise
 /// it has lost entries, and perhaps a vote.
 fn check_end(wal: &Wal, own: &[Position], data_dir: &DataDir) -> Result<(), StorageError> {
-    let reached = own.iter().map(|position| position.index).max().unwrap_or(0);
-    if wal.last_index() >= reached {
+    let highest_index = own.iter().map(|position| position.index).max().unwrap_or(0);
+    if wal.last_index() >= highest_index {
         return Ok(());
     }
     let last = wal.last_index();
-    let detail = format!("a checkpoint reaches index {reached}, but the log ends at {last}");
+    let detail = format!("a checkpoint reaches index {highest_index}, but the log ends at {last}");
     Err(StorageError::missing(&data_dir.wal_dir(), detail))
 }
 
@@ -107,8 +107,8 @@ fn position(base: Base, log: &WalState, own: &[Position]) -> Option<Position> {
     if let Some(known) = own.iter().find(|known| known.index == base.index) {
         return Some(*known);
     }
-    let reached = own.iter().map(|position| position.index).max().unwrap_or(0);
-    let committed = log.hard_state.commit.max(reached);
+    let highest_index = own.iter().map(|position| position.index).max().unwrap_or(0);
+    let committed = log.hard_state.commit.max(highest_index);
     let first = log.entries.first().filter(|first| first.index <= committed)?;
     Some(Position { index: first.index, term: first.term })
 }
@@ -122,13 +122,13 @@ async fn members(
     config: &ServerConfig,
     env: &Env,
 ) -> Result<Members, StartError> {
-    let ours = log.metadata;
+    let own_metadata = log.metadata;
     let recorded = readable.iter().find_map(|found| recorded_members(&found.sections));
     let mut members = match recorded {
         Some(members) => members,
-        None => match fetch_members(config, env, ours).await? {
+        None => match fetch_members(config, env, own_metadata).await? {
             Some(members) => return Ok(members),
-            None => initial_members(config, ours),
+            None => initial_members(config, own_metadata),
         },
     };
 
@@ -146,11 +146,12 @@ async fn members(
 /// Returns the members in `--initial-cluster` if they bootstrapped this cluster, as shown by a
 /// matching cluster ID. A restored cluster has a different ID, so a matching member ID is also
 /// sufficient.
-fn initial_members(config: &ServerConfig, ours: WalMetadata) -> Members {
+fn initial_members(config: &ServerConfig, own_metadata: WalMetadata) -> Members {
     let initial_members =
         Members::bootstrap(&config.initial_cluster, &config.initial_cluster_token);
-    let is_ours = cluster_id(initial_members.iter().map(|member| member.id)) == ours.cluster_id;
-    if is_ours || initial_members.get(ours.member_id).is_some() {
+    let is_ours =
+        cluster_id(initial_members.iter().map(|member| member.id)) == own_metadata.cluster_id;
+    if is_ours || initial_members.get(own_metadata.member_id).is_some() {
         initial_members
     } else {
         Members::default()

@@ -60,14 +60,15 @@ impl NoResponse {
 }
 
 impl PeerProbe {
-    /// Probes the other members of the initial cluster. `me` is `None` for a joining member.
+    /// Probes the other members of the initial cluster. `own_metadata` is `None` for a joining
+    /// member.
     pub(crate) async fn of_settings(
         config: &ServerConfig,
         env: &Env,
-        me: Option<WalMetadata>,
+        own_metadata: Option<WalMetadata>,
     ) -> Self {
         let timeout = Duration::from_millis(config.election_ms);
-        PeerProbe::run(config, env, me, configured_urls(config), timeout).await
+        PeerProbe::run(config, env, own_metadata, configured_urls(config), timeout).await
     }
 
     /// Like `of_settings`, for a member that can't start without the member list. Retries slow
@@ -75,12 +76,12 @@ impl PeerProbe {
     pub(crate) async fn of_settings_with_retries(
         config: &ServerConfig,
         env: &Env,
-        me: Option<WalMetadata>,
+        own_metadata: Option<WalMetadata>,
     ) -> Self {
         let timeout = AdaptiveTimeout::new(Duration::from_millis(config.election_ms));
         loop {
             let urls = configured_urls(config);
-            let peers = PeerProbe::run(config, env, me, urls, timeout.get()).await;
+            let peers = PeerProbe::run(config, env, own_metadata, urls, timeout.get()).await;
 
             let has_list = peers.members.iter().any(|(_, info)| !info.members.is_empty());
             let is_decided = has_list || !peers.etcds.is_empty();
@@ -96,15 +97,15 @@ impl PeerProbe {
     pub async fn run(
         config: &ServerConfig,
         env: &Env,
-        me: Option<WalMetadata>,
+        own_metadata: Option<WalMetadata>,
         members: Vec<Vec<String>>,
         timeout: Duration,
     ) -> PeerProbe {
         // With this header, a member of another cluster can log who has asked.
-        let header = me.map(|me| PeerHeader {
+        let header = own_metadata.map(|own_metadata| PeerHeader {
             protocol_version: PROTOCOL_VERSION,
-            cluster_id: me.cluster_id,
-            from: me.member_id,
+            cluster_id: own_metadata.cluster_id,
+            from: own_metadata.member_id,
             to: 0,
             peer_urls: config.peer_urls(),
         });
@@ -113,8 +114,8 @@ impl PeerProbe {
         for urls in &members {
             let mut attempts = Vec::new();
             for url in urls {
-                let asked = probe_url(config, env, url, &header, timeout);
-                let outcome = asked.map(move |outcome| match outcome {
+                let probe = probe_url(config, env, url, &header, timeout);
+                let outcome = probe.map(move |outcome| match outcome {
                     Ok(info) => Ok((url.clone(), info)),
                     Err(failure) => Err(vec![(url.clone(), failure)]),
                 });
@@ -166,10 +167,11 @@ impl PeerProbe {
     /// The members of other clusters that have a member at one of these peer URLs.
     fn conflicts<'a>(
         &'a self,
-        me: WalMetadata,
+        own_metadata: WalMetadata,
         own_urls: &'a [String],
     ) -> impl Iterator<Item = &'a (String, InfoResponse)> {
-        let others = self.members.iter().filter(move |(_, info)| info.cluster_id != me.cluster_id);
+        let others =
+            self.members.iter().filter(move |(_, info)| info.cluster_id != own_metadata.cluster_id);
         others.filter(move |(_, info)| {
             info.members
                 .iter()
@@ -181,12 +183,13 @@ impl PeerProbe {
     /// Refuses to bootstrap an empty cluster in place of one that has data.
     pub(crate) fn check_no_data(
         &self,
-        me: WalMetadata,
+        own_metadata: WalMetadata,
         own_urls: &[String],
     ) -> Result<(), StartError> {
         // If the conflicting member has no data, it was merely bootstrapped with different
         // settings. No data is at risk, so it must not block startup.
-        let Some((url, info)) = self.conflicts(me, own_urls).find(|(_, info)| has_data(info))
+        let Some((url, info)) =
+            self.conflicts(own_metadata, own_urls).find(|(_, info)| has_data(info))
         else {
             return Ok(());
         };
@@ -196,7 +199,7 @@ impl PeerProbe {
              that cluster was restored from a backup, restore the same backup here, or start with \
              --initial-cluster-state existing to get the data from it. If it is no longer wanted, \
              stop its members first",
-            me.cluster_id, info.cluster_id
+            own_metadata.cluster_id, info.cluster_id
         )))
     }
 }
@@ -218,20 +221,21 @@ fn has_run(members: &[Member], id: u64) -> bool {
 pub(crate) async fn check_restored(
     config: &ServerConfig,
     env: &Env,
-    me: WalMetadata,
+    own_metadata: WalMetadata,
     members: &Members,
 ) -> Result<(), StartError> {
     // Members without data that start at the same time wait a full election timeout. Wait only half
     // as long, to be up in time to respond to them.
     let timeout = Duration::from_millis(config.election_ms) / 2;
-    let urls = other_urls(config, me, members);
-    let peers = PeerProbe::run(config, env, Some(me), urls, timeout).await;
+    let urls = other_urls(config, own_metadata, members);
+    let peers = PeerProbe::run(config, env, Some(own_metadata), urls, timeout).await;
     peers.check_no_etcd()?;
 
     // This data directory has never been used. If a member with its ID has already run, the same
     // backup must have been restored before.
-    let mut ours = peers.members.iter().filter(|(_, info)| info.cluster_id == me.cluster_id);
-    if let Some((url, _)) = ours.find(|(_, info)| has_run(&info.members, me.member_id)) {
+    let mut ours =
+        peers.members.iter().filter(|(_, info)| info.cluster_id == own_metadata.cluster_id);
+    if let Some((url, _)) = ours.find(|(_, info)| has_run(&info.members, own_metadata.member_id)) {
         return Err(StartError::Config(format!(
             "{} was restored from the same backup and with the same token as the cluster at \
              {url}, which has run since then. To roll back to that backup, stop all members, and \
@@ -242,9 +246,11 @@ pub(crate) async fn check_restored(
     }
 
     // A restore without flags records etcd's default URL, not the one at which this member runs.
-    let recorded = members.get(me.member_id).map_or(&[][..], |member| &member.peer_urls);
+    let recorded = members.get(own_metadata.member_id).map_or(&[][..], |member| &member.peer_urls);
     let own_urls = &[recorded, &config.peer_urls()].concat();
-    let Some((url, info)) = peers.conflicts(me, own_urls).find(|(_, info)| info.leader != 0) else {
+    let Some((url, info)) =
+        peers.conflicts(own_metadata, own_urls).find(|(_, info)| info.leader != 0)
+    else {
         return Ok(());
     };
     Err(StartError::Config(format!(
@@ -254,7 +260,7 @@ pub(crate) async fn check_restored(
          keep it, remove this member from it, move its data aside (detcdutl set-aside move), and \
          add it again",
         config.data_dir.display(),
-        me.cluster_id,
+        own_metadata.cluster_id,
         info.cluster_id
     )))
 }
@@ -264,13 +270,15 @@ pub(crate) async fn check_restored(
 pub(crate) async fn check_forced(
     config: &ServerConfig,
     env: &Env,
-    me: WalMetadata,
+    own_metadata: WalMetadata,
     members: &Members,
 ) -> Result<(), StartError> {
     let timeout = Duration::from_millis(config.election_ms);
-    let urls = other_urls(config, me, members);
-    let mut running = PeerProbe::run(config, env, Some(me), urls, timeout).await.members;
-    running.retain(|(_, info)| info.cluster_id == me.cluster_id && info.member_id != me.member_id);
+    let urls = other_urls(config, own_metadata, members);
+    let mut running = PeerProbe::run(config, env, Some(own_metadata), urls, timeout).await.members;
+    running.retain(|(_, info)| {
+        info.cluster_id == own_metadata.cluster_id && info.member_id != own_metadata.member_id
+    });
 
     // This member's own list of members may be outdated, so the newest one is used.
     let Some((_, newest)) = running.iter().max_by_key(|(_, info)| info.applied) else {
@@ -278,12 +286,13 @@ pub(crate) async fn check_forced(
     };
     let voters = Members::of(newest.members.iter().cloned()).voters();
     let mut running_ids: Vec<u64> = running.iter().map(|(_, info)| info.member_id).collect();
-    running_ids.push(me.member_id);
+    running_ids.push(own_metadata.member_id);
     let running_voters = voters.iter().filter(|id| running_ids.contains(id)).count();
-    let has_leader = running.iter().any(|(_, info)| ![0, me.member_id].contains(&info.leader));
+    let has_leader =
+        running.iter().any(|(_, info)| ![0, own_metadata.member_id].contains(&info.leader));
     // Allow `--force-new-cluster` on a sole voter even though it forms a quorum, because its
     // learners cannot continue without it.
-    let is_alone = voters == [me.member_id];
+    let is_alone = voters == [own_metadata.member_id];
     if !has_leader && (is_alone || running_voters < majority(voters.len())) {
         return Ok(());
     }
@@ -309,8 +318,12 @@ fn configured_urls(config: &ServerConfig) -> Vec<Vec<String>> {
 }
 
 /// The peer URLs of all other members in the data or the configuration.
-fn other_urls(config: &ServerConfig, me: WalMetadata, members: &Members) -> Vec<Vec<String>> {
-    let others = members.iter().filter(|member| member.id != me.member_id);
+fn other_urls(
+    config: &ServerConfig,
+    own_metadata: WalMetadata,
+    members: &Members,
+) -> Vec<Vec<String>> {
+    let others = members.iter().filter(|member| member.id != own_metadata.member_id);
     let mut all: Vec<_> = others.map(|member| member.peer_urls.clone()).collect();
     all.extend(configured_urls(config));
 

@@ -564,13 +564,13 @@ fn warn_about_forced_cluster(state: &StateMachine, log: &WalState, loss: Loss) {
 /// all other members, including learners. This commits the entire local log. Its tail may hold
 /// entries that never reached a quorum, but they are kept because they could equally have been
 /// acknowledged.
-fn new_cluster_batch(state: &StateMachine, log: &WalState, me: u64) -> WalBatch {
+fn new_cluster_batch(state: &StateMachine, log: &WalState, own_id: u64) -> WalBatch {
     let members = last_members(state, log);
     let mut changes = Vec::new();
-    if members.learners().contains(&me) {
-        changes.push((ConfChangeKind::Promote, me));
+    if members.learners().contains(&own_id) {
+        changes.push((ConfChangeKind::Promote, own_id));
     }
-    for other in members.iter().filter(|member| member.id != me) {
+    for other in members.iter().filter(|member| member.id != own_id) {
         changes.push((ConfChangeKind::Remove, other.id));
     }
 

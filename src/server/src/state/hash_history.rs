@@ -52,7 +52,7 @@ impl HashHistory {
     /// Chooses the index for the next hash comparison, given that the previous one was at
     /// `compared`. Every member that is not far behind will retain its hash for the chosen index
     /// for several seconds.
-    pub(crate) fn agreed_index(&self, compared: Index) -> Option<Index> {
+    pub(crate) fn comparison_index(&self, compared: Index) -> Option<Index> {
         let (newest, _) = *self.recent.back()?;
         let multiple = newest - newest % STRIDE.get() as Index;
 
@@ -96,18 +96,18 @@ mod tests {
 
     #[test]
     fn agreed_index_is_round_if_many_entries_were_applied_since_the_last_comparison() {
-        assert_eq!(history_up_to(70).agreed_index(0), Some(70));
-        assert_eq!(history_up_to(10_000).agreed_index(9_900), Some(10_000));
-        assert_eq!(history_up_to(10_000).agreed_index(0), Some(9_984));
+        assert_eq!(history_up_to(70).comparison_index(0), Some(70));
+        assert_eq!(history_up_to(10_000).comparison_index(9_900), Some(10_000));
+        assert_eq!(history_up_to(10_000).comparison_index(0), Some(9_984));
     }
 
     #[test]
     fn empty_history_has_nothing_to_compare() {
-        assert_eq!(HashHistory::default().agreed_index(0), None);
+        assert_eq!(HashHistory::default().comparison_index(0), None);
 
         let mut history = history_up_to(10_000);
         history.clear();
         assert_eq!(history.at(10_000), None);
-        assert_eq!(history.agreed_index(0), None);
+        assert_eq!(history.comparison_index(0), None);
     }
 }

@@ -5,13 +5,13 @@
 
 mod hash_history;
 mod member_name;
-mod removal;
 mod replicated;
+mod sweep_progress;
 mod watchers;
 
-pub(crate) use removal::{Removal, RemovalPin};
 pub use replicated::State;
 pub(crate) use replicated::{
     FullAccess, LeaseDeadlines, ReadGuard, Records, Repairs, WriteGuard, Writer,
 };
+pub(crate) use sweep_progress::{SweepPin, SweepProgress};
 pub(crate) use watchers::{HubGuard, Watchers};

@@ -14,7 +14,7 @@ use detcd_raft::NodeId;
 use detcd_state::apply::{Authorizer, StateMachine};
 use detcd_state::auth::Identity;
 use detcd_state::lease::{Grant, LeaderOptions, RenewError, Renewed};
-use detcd_state::mvcc::{Creations, Location, Revision, Swept, fault_injection};
+use detcd_state::mvcc::{CreationOrder, Location, Revision, Swept, fault_injection};
 use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use std::time::Duration;
 pub struct State {
     machine: RwLock<StateMachine>,
     hashes: Mutex<HashHistory>,
-    swaps: Signal<u64>,
+    install_count: Signal<u64>,
     /// Notified by the applier after it finishes applying entries or installs a snapshot.
     pub(crate) entry_ended: tokio::sync::Notify,
     clock: Arc<dyn Clock>,
@@ -52,7 +52,7 @@ impl State {
 
     /// Locks the state at an entry boundary, for a checkpoint or hash comparison. An entry that
     /// touches many keys is applied in several steps, between which the state is partially updated.
-    pub(crate) async fn between_entries(&self) -> ReadGuard<'_> {
+    pub(crate) async fn read_between_entries(&self) -> ReadGuard<'_> {
         loop {
             let ended = self.entry_ended.notified();
             {
@@ -72,7 +72,7 @@ impl State {
 
     /// Locks the state for reading. Returns `None` if the state is lost or its membership does not
     /// include this member.
-    pub fn known(&self) -> Option<JoinedState<'_>> {
+    pub fn read_if_joined(&self) -> Option<JoinedState<'_>> {
         let state = self.read();
         let is_known = !state.is_lost() && state.members.get(self.settings.member_id).is_some();
         if is_known { Some(JoinedState(state)) } else { None }
@@ -96,17 +96,17 @@ impl State {
     }
 
     /// The number of times a snapshot has replaced the state.
-    pub(crate) fn swaps(&self) -> u64 {
-        self.swaps.get()
+    pub(crate) fn install_count(&self) -> u64 {
+        self.install_count.get()
     }
 
     /// Caches the creation order of a range's keys, as observed by a read. Locks and elections
     /// often ask for the oldest or newest key in a range.
-    pub(crate) fn cache_queues(&self, found: Vec<Creations>) {
+    pub(crate) fn cache_queues(&self, found: Vec<CreationOrder>) {
         if !found.is_empty() {
             let mut state = self.write::<FullAccess>();
             for queue in found {
-                state.store.keep_queue(queue);
+                state.store.cache_queue(queue);
             }
         }
     }
@@ -188,13 +188,13 @@ impl Writer<FullAccess> {
 
         let machine = RwLock::new(machine);
         let hashes = Mutex::new(hashes);
-        let swaps = Signal::new(0);
+        let install_count = Signal::new(0);
         Writer(
             Arc::new(State {
                 entry_ended: Default::default(),
                 machine,
                 hashes,
-                swaps,
+                install_count,
                 clock,
                 settings,
             }),
@@ -221,7 +221,7 @@ impl DerefMut for WriteGuard<'_, FullAccess> {
 impl WriteGuard<'_, FullAccess> {
     /// Replaces the state machine with a snapshot, and returns the old one.
     pub fn replace(&mut self, new: StateMachine) -> StateMachine {
-        self.state.swaps.update(|swaps| *swaps += 1);
+        self.state.install_count.update(|install_count| *install_count += 1);
         std::mem::replace(&mut self.machine, new)
     }
 }
@@ -293,8 +293,8 @@ impl WriteGuard<'_, Records> {
     }
 
     /// Records a new location for a value that is only on disk.
-    pub(crate) fn moved(&mut self, revision: Revision, location: Location) {
-        self.machine.store.moved(revision, location);
+    pub(crate) fn update_cold_location(&mut self, revision: Revision, location: Location) {
+        self.machine.store.update_cold_location(revision, location);
     }
 }
 
@@ -305,8 +305,8 @@ pub struct Repairs;
 
 impl WriteGuard<'_, Repairs> {
     /// Replaces a corrupt value with a peer's copy. Returns false if the copy does not match.
-    pub fn heal(&mut self, revision: Revision, value: &[u8]) -> bool {
-        self.machine.store.heal(revision, value)
+    pub fn repair_value(&mut self, revision: Revision, value: &[u8]) -> bool {
+        self.machine.store.repair_value(revision, value)
     }
 
     /// Includes the result of a recheck in the state hash, so that other members see it.
@@ -315,8 +315,8 @@ impl WriteGuard<'_, Repairs> {
     }
 
     /// Marks the state as lost: it lacks a value that no other member has either.
-    pub(crate) fn lose(&mut self) {
-        self.machine.lose();
+    pub(crate) fn mark_lost(&mut self) {
+        self.machine.mark_lost();
     }
 
     /// Flips a bit in an in-memory value. The simulator uses this to inject corruption.

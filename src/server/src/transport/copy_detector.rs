@@ -112,7 +112,7 @@ impl CopyDetector {
     pub(crate) async fn run(self: Arc<Self>) {
         tokio::select! {
             biased;
-            route = self.original_responds() => {
+            route = self.wait_for_original() => {
                 self.stop_superseded(self.explain_duplicate(&route));
             }
             () = self.recovery_stays_blocked() => {
@@ -127,7 +127,7 @@ impl CopyDetector {
     }
 
     /// Completes when the process at this member's listed peer URLs supersedes this one.
-    async fn original_responds(&self) -> Route {
+    async fn wait_for_original(&self) -> Route {
         let Context { clock, settings, .. } = &*self.context;
         let mut verified_urls = Vec::new();
 
@@ -226,15 +226,15 @@ impl CopyDetector {
 
     /// This member's peer URLs in the newest known member list, or none if it is not listed yet.
     fn listed_urls(&self) -> Vec<String> {
-        let me = self.context.settings.member_id;
+        let own_id = self.context.settings.member_id;
         let newest = self.peers.newest_info();
         let state = self.state.read();
 
         let member = match &newest {
             Some(info) if info.applied > state.applied().index => {
-                info.members.iter().find(|member| member.id == me)
+                info.members.iter().find(|member| member.id == own_id)
             }
-            Some(_) | None => state.members.get(me),
+            Some(_) | None => state.members.get(own_id),
         };
         member.map(|member| member.peer_urls.clone()).unwrap_or_default()
     }

@@ -100,10 +100,10 @@ fn reconnect(peer: &Peer, reason: String) -> Status {
 
 /// Decodes and counts messages, and gives them to the consensus task.
 async fn deliver(peer: &Peer, encoded: Vec<Bytes>) -> Result<(), Status> {
-    let me = peer.handles.context.settings.member_id;
+    let own_id = peer.handles.context.settings.member_id;
     let mut messages = Vec::with_capacity(encoded.len());
     for message in encoded {
-        let Some(message) = wire::decode(peer.id, me, message) else {
+        let Some(message) = wire::decode(peer.id, own_id, message) else {
             peer.count_receive_failure();
             continue;
         };

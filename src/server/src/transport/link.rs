@@ -121,13 +121,13 @@ impl Link {
     /// Makes one attempt to connect, and logs its result.
     async fn connect(&self, candidates: Candidates) -> SearchResult {
         let peer = &self.peer;
-        let route_before = peer.contact.route();
-        let result = peer.contact.connect(candidates).await;
+        let route_before = peer.routes.route();
+        let result = peer.routes.connect(candidates).await;
 
         match &result {
             Ok(connection) if connection.reports_removal => peer.report_own_removal(),
             Ok(connection) => {
-                peer.log.found(
+                peer.log.connected(
                     route_before.as_ref(),
                     &connection.route,
                     peer.activity().received_at,
@@ -155,14 +155,14 @@ impl Link {
     async fn serve_pull(&self, pull: Pull) {
         let (control, control_batches) = self.peer.outbox.open(Lane::Control);
         let (bulk, bulk_batches) = self.peer.outbox.open(Lane::Bulk);
-        self.peer.offer_bulk(bulk_batches);
+        self.peer.stash_bulk_lane(bulk_batches);
         let batches = control_batches.boxed();
         if pull.response.send(batches).is_err() {
             return;
         }
 
         self.is_serving_pull.set(true);
-        self.peer.contact.advertised_urls.set(pull.peer_urls);
+        self.peer.routes.advertised_urls.set(pull.peer_urls);
         tokio::select! {
             biased;
             () = control.closed() => {}
@@ -178,7 +178,7 @@ impl Link {
     /// advertised in that call.
     fn pull_ended(&self) {
         self.is_serving_pull.set(false);
-        self.peer.contact.advertised_urls.set(Vec::new());
+        self.peer.routes.advertised_urls.set(Vec::new());
     }
 
     /// Sends and receives messages on a connection. Returns a connection on a better route once one
@@ -204,7 +204,7 @@ impl Link {
                 self.push_ended(response);
                 return None;
             }
-            () = self.keep_pulling(client, bulk_client) => return None,
+            () = self.run_pull_stream(client, bulk_client) => return None,
             () = self.peer_silence(opened) => return None,
             () = self.push_stalled(opened) => return None,
             never = self.ping(&bulk) => match never {},
@@ -237,7 +237,11 @@ impl Link {
 
     /// Keeps a `PullMessages` call open, through which the peer sends if it can't dial this member.
     /// Completes if the connections must be replaced.
-    async fn keep_pulling(&self, mut control: PeerClient<Channel>, mut bulk: PeerClient<Channel>) {
+    async fn run_pull_stream(
+        &self,
+        mut control: PeerClient<Channel>,
+        mut bulk: PeerClient<Channel>,
+    ) {
         loop {
             let next_at = self.clock.now() + self.retry_pause;
             let ended = tokio::select! {
@@ -255,8 +259,8 @@ impl Link {
 
     /// Completes when the URLs that this member currently advertises in a pull become outdated.
     async fn own_urls_changed(&self) {
-        let named = self.peer.pull_header().peer_urls;
-        while self.peer.pull_header().peer_urls == named {
+        let advertised_urls = self.peer.pull_header().peer_urls;
+        while self.peer.pull_header().peer_urls == advertised_urls {
             self.peer.own_url_added.notified().await;
         }
     }
@@ -309,14 +313,14 @@ impl Link {
     /// `route` is no longer among the peer's URLs or is suspected to have failed, for example after
     /// an RPC timeout.
     async fn find_better_route(&self, route: &Route) -> Connection {
-        let contact = &self.peer.contact;
+        let routes = &self.peer.routes;
         loop {
             // A listed route is kept until it becomes suspect. An unlisted one is replaced if
             // possible.
-            if contact.is_listed(route) {
+            if routes.is_listed(route) {
                 self.peer.route_suspect.notified().await;
             }
-            if !contact.may_have_other(route) {
+            if !routes.may_have_other_route(route) {
                 continue;
             }
 

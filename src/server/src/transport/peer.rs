@@ -58,7 +58,7 @@ pub(super) struct Pull {
 pub(crate) struct Peer {
     pub(super) id: NodeId,
     pub(super) handles: Arc<PeerHandles>,
-    pub(super) contact: PeerRoutes,
+    pub(super) routes: PeerRoutes,
     pub(super) log: PeerLog,
     pub(super) outbox: Outbox,
     /// The control connection that this member has opened, while it works.
@@ -75,7 +75,7 @@ pub(crate) struct Peer {
     pull: Mutex<Option<Pull>>,
     pull_arrived: Notify,
     /// Holds the bulk lane until the peer pulls it in addition to the control lane.
-    offered_bulk: Mutex<Option<Batches>>,
+    stashed_bulk_lane: Mutex<Option<Batches>>,
     activity: Mutex<Activity>,
     /// The peer's newest report, and when it arrived.
     health: Mutex<Option<(HealthReport, MonotonicTime)>>,
@@ -149,7 +149,7 @@ impl Peer {
 
         Peer {
             id,
-            contact: PeerRoutes::new(
+            routes: PeerRoutes::new(
                 clock.clone(),
                 dialer.clone(),
                 handles.header(id),
@@ -166,7 +166,7 @@ impl Peer {
             silence_reported: Notify::new(),
             pull: Mutex::new(None),
             pull_arrived: Notify::new(),
-            offered_bulk: Mutex::new(None),
+            stashed_bulk_lane: Mutex::new(None),
             activity: Mutex::new(activity),
             health: Mutex::new(None),
             call_timeout: AdaptiveTimeout::new(election_timeout),
@@ -205,7 +205,7 @@ impl Peer {
     /// Returns a client for short RPCs, or `None` if no address is known. It shares the control
     /// connection, so RPCs need no handshake and do not queue behind entries.
     pub(crate) fn client(&self) -> Option<PeerClient<Channel>> {
-        self.connection.get().or_else(|| self.contact.dial(self.call_timeout.initial()))
+        self.connection.get().or_else(|| self.routes.dial(self.call_timeout.initial()))
     }
 
     /// Makes a short call. Returns `None` if no address is known, or no response comes in time.
@@ -233,9 +233,9 @@ impl Peer {
     pub(crate) fn transfer_client(&self) -> Option<PeerClient<Channel>> {
         if self.connection.get().is_some() {
             // The route is known to work, so allow the maximum time for the handshake.
-            self.contact.dial(self.transfer_timeout.cap())
+            self.routes.dial(self.transfer_timeout.cap())
         } else {
-            self.contact.dial(self.call_timeout.initial())
+            self.routes.dial(self.call_timeout.initial())
         }
     }
 
@@ -292,7 +292,7 @@ impl Peer {
         if lane == Lane::Bulk {
             // `Link::serve_pull` has left the bulk lane here. Without it, the stream ends
             // immediately.
-            return stream::iter(self.lock_offered_bulk().take()).flatten().boxed();
+            return stream::iter(self.lock_stashed_bulk_lane().take()).flatten().boxed();
         }
 
         let (response, batches) = oneshot::channel();
@@ -318,8 +318,8 @@ impl Peer {
     }
 
     /// Keeps the bulk lane for the peer's second `PullMessages` call.
-    pub(super) fn offer_bulk(&self, batches: Batches) {
-        *self.lock_offered_bulk() = Some(batches);
+    pub(super) fn stash_bulk_lane(&self, batches: Batches) {
+        *self.lock_stashed_bulk_lane() = Some(batches);
     }
 
     pub(super) fn take_pull(&self) -> Option<Pull> {
@@ -383,7 +383,7 @@ impl Peer {
     pub(super) fn is_misaddressed(&self) -> bool {
         let had_time_to_dial =
             self.connected_for() > Some(2 * self.handles.context.settings.election_timeout);
-        let is_unlisted = self.contact.route().is_some_and(|route| !self.contact.is_listed(&route));
+        let is_unlisted = self.routes.route().is_some_and(|route| !self.routes.is_listed(&route));
         had_time_to_dial && (self.is_inbound_only() || is_unlisted)
     }
 
@@ -486,8 +486,8 @@ impl Peer {
         self.health.lock()
     }
 
-    fn lock_offered_bulk(&self) -> MutexGuard<'_, Option<Batches>> {
-        self.offered_bulk.lock()
+    fn lock_stashed_bulk_lane(&self) -> MutexGuard<'_, Option<Batches>> {
+        self.stashed_bulk_lane.lock()
     }
 
     fn lock_pull(&self) -> MutexGuard<'_, Option<Pull>> {

@@ -121,8 +121,8 @@ impl PeerLog {
     }
 
     /// Called after connecting to the peer. Logs an address change, and warns if the peer accepts
-    /// connections but has long been silent. `heard` is the time of its last message.
-    pub(crate) fn found(&self, before: Option<&Route>, route: &Route, heard: MonotonicTime) {
+    /// connections but has long been silent. `heard_at` is the time of its last message.
+    pub(crate) fn connected(&self, before: Option<&Route>, route: &Route, heard_at: MonotonicTime) {
         if let Some(before) = before.filter(|before| *before != route) {
             tracing::info!(
                 member = self.name(),
@@ -132,7 +132,7 @@ impl PeerLog {
             );
         }
 
-        if self.is_due(self.record_search(true).max(heard)) {
+        if self.is_due(self.record_search(true).max(heard_at)) {
             tracing::warn!(
                 member = self.name(),
                 urls = self.settings.peer_urls.join(","),

@@ -121,7 +121,7 @@ impl PeerRoutes {
     }
 
     /// Whether a search could find any other route than this one.
-    pub(super) fn may_have_other(&self, route: &Route) -> bool {
+    pub(super) fn may_have_other_route(&self, route: &Route) -> bool {
         self.urls.get().iter().any(|url| fixed_route(url).as_ref() != Some(route))
     }
 
@@ -168,7 +168,7 @@ impl PeerRoutes {
     /// Tries all candidate routes concurrently, and returns the first connection that works.
     async fn search(&self, candidates: Candidates, timeout: Duration) -> SearchResult {
         let search = Search {
-            contact: self,
+            routes: self,
             timeout,
             preferred: self.route(),
             has_preferred_failed: Signal::new(false),
@@ -197,7 +197,7 @@ impl PeerRoutes {
 
 /// A concurrent connection attempt on every route.
 struct Search<'a> {
-    contact: &'a PeerRoutes,
+    routes: &'a PeerRoutes,
     timeout: Duration,
     /// This route has a head start, so that it stays in use as long as it works.
     preferred: Option<Route>,
@@ -214,7 +214,7 @@ impl Search<'_> {
 
     /// Tries the routes of a URL, except the preferred one.
     async fn try_url(&self, url: String) -> SearchResult {
-        let PeerRoutes { clock, dialer, timeout, .. } = self.contact;
+        let PeerRoutes { clock, dialer, timeout, .. } = self.routes;
         let mut routes = match dialer.routes(&url, timeout.initial()).await {
             Ok(routes) => routes,
             Err(error) => {
@@ -239,13 +239,14 @@ impl Search<'_> {
 
     /// Connects on one route, and checks that the expected member responds there.
     async fn try_route(&self, route: Route) -> SearchResult {
-        let PeerRoutes { clock, dialer, header, .. } = self.contact;
+        let PeerRoutes { clock, dialer, header, .. } = self.routes;
         // The dialer's own timeout looks like a refused connection, so it must not fire first.
         let Some(mut client) = dialer.dial(&route, 2 * self.timeout) else {
             return self.fail(&route, Cause::Other, "the URL is not valid".to_string());
         };
 
-        let Some(response) = clock.within(self.timeout, self.ask(&mut client)).await else {
+        let Some(response) = clock.within(self.timeout, self.request_info(&mut client)).await
+        else {
             let error = format!("no response within {:?}", self.timeout);
             return self.fail(&route, Cause::Timeout, error);
         };
@@ -273,8 +274,8 @@ impl Search<'_> {
 
     /// Requests the peer's status. A process that is shutting down may accept a connection and then
     /// reset it, so retry in that case to detect that it is no longer listening.
-    async fn ask(&self, client: &mut PeerClient<Channel>) -> Result<InfoResponse, Status> {
-        let PeerRoutes { clock, header, timeout, .. } = self.contact;
+    async fn request_info(&self, client: &mut PeerClient<Channel>) -> Result<InfoResponse, Status> {
+        let PeerRoutes { clock, header, timeout, .. } = self.routes;
         let mut requests = 0;
         loop {
             requests += 1;
@@ -292,7 +293,7 @@ impl Search<'_> {
         let at = route.to_string();
         // The dialer may have a more specific error, such as an invalid certificate.
         if matches!(cause, Cause::Timeout | Cause::Other)
-            && let Some(error) = self.contact.dialer.failure(route)
+            && let Some(error) = self.routes.dialer.failure(route)
         {
             return Err(vec![RouteFailure { at, cause: Cause::Handshake, error }]);
         }

@@ -32,7 +32,7 @@ impl Prober {
             let mut responded = BTreeSet::new();
             for id in members.into_iter().filter(|id| *id != self.context.settings.member_id) {
                 let was_connected = responded_before.contains(&id);
-                if self.ask(id, was_connected).await {
+                if self.probe_once(id, was_connected).await {
                     responded.insert(id);
                 }
                 self.update_metrics(id, was_connected, responded.contains(&id));
@@ -55,7 +55,7 @@ impl Prober {
     }
 
     /// Sends one request. Returns whether the member has responded.
-    async fn ask(&self, id: NodeId, was_connected: bool) -> bool {
+    async fn probe_once(&self, id: NodeId, was_connected: bool) -> bool {
         let started = self.context.clock.now();
         let Some(Ok(info)) = self.peers.info(id).await else { return false };
         // The address may have been reassigned to another member.

@@ -77,15 +77,15 @@ impl Peers {
 
         let mut peers = self.lock();
         if let Some(LinkedPeer { peer, .. }) = peers.get(&id) {
-            if peer.contact.urls.get() != urls {
-                peer.contact.urls.set(urls.to_vec());
+            if peer.routes.urls.get() != urls {
+                peer.routes.urls.set(urls.to_vec());
                 peer.route_suspect.notify_one();
             }
             return;
         }
 
         let peer = Arc::new(Peer::new(id, self.handles.clone()));
-        peer.contact.urls.set(urls.to_vec());
+        peer.routes.urls.set(urls.to_vec());
         let link = tokio::spawn(Link::new(peer.clone()).run());
         peers.insert(id, LinkedPeer { peer, link });
     }
@@ -104,8 +104,8 @@ impl Peers {
 
     /// Sets the complete list of members that can be reached.
     pub(crate) fn set_all(&self, members: &[Member]) {
-        let known: Vec<NodeId> = self.lock().keys().copied().collect();
-        for id in known {
+        let peer_ids: Vec<NodeId> = self.lock().keys().copied().collect();
+        for id in peer_ids {
             if members.iter().all(|member| member.id != id) {
                 self.remove(id);
             }
@@ -132,7 +132,7 @@ impl Peers {
     pub(crate) fn record_foreign(&self, header: &PeerHeader) {
         for LinkedPeer { peer, .. } in self.lock().values() {
             let shares_url =
-                peer.contact.urls.get().iter().any(|url| header.peer_urls.contains(url));
+                peer.routes.urls.get().iter().any(|url| header.peer_urls.contains(url));
             if peer.id == header.from || shares_url {
                 peer.record_foreign();
             }
@@ -159,7 +159,7 @@ impl Peers {
                 peer: peer.id,
                 silence: now - activity.received_at,
                 is_refused: activity.is_down,
-                rejection: peer.contact.rejection.get(),
+                rejection: peer.routes.rejection.get(),
             });
         }
         links
@@ -179,8 +179,8 @@ impl Peers {
 
     /// Queues a message without blocking. Messages to unknown or removed members are dropped.
     pub(crate) fn send(&self, message: Message) {
-        let me = self.handles.context.settings.member_id;
-        assert_eq!(message.from, me, "outgoing message has the wrong sender");
+        let own_id = self.handles.context.settings.member_id;
+        assert_eq!(message.from, own_id, "outgoing message has the wrong sender");
 
         if let Some(peer) = self.get(message.to) {
             self.handles.context.recorder.message_sent(message.to, &message);
@@ -237,7 +237,7 @@ impl Peers {
     }
 
     /// The peers that have sent a message within `silence_max`, excluding those with a hung disk.
-    pub(crate) fn reached(&self, silence_max: Duration) -> Vec<ReachedMember> {
+    pub(crate) fn reached_members(&self, silence_max: Duration) -> Vec<ReachedMember> {
         let now = self.handles.context.clock.now();
         let mut reached = Vec::new();
         for LinkedPeer { peer, .. } in self.lock().values() {

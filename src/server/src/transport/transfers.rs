@@ -96,7 +96,7 @@ impl Transfer {
     }
 }
 
-/// The values against which `review` checks a transfer.
+/// The values against which `reap` checks a transfer.
 pub(crate) struct ReviewInput {
     pub(crate) now: MonotonicTime,
     /// Bytes of all entries that this member has applied.
@@ -152,7 +152,7 @@ impl Transfers {
 
     /// Records that a member is starting or resuming a transfer over a new stream. Returns the
     /// stream's number.
-    pub(crate) fn enter(
+    pub(crate) fn register(
         &self,
         to: NodeId,
         checkpoint: Arc<Checkpoint>,
@@ -212,7 +212,7 @@ impl Transfers {
     ///
     /// `has_caught_up(receiver, checkpoint_index)` returns whether the receiver has caught up and
     /// no longer needs the log to be retained.
-    pub(crate) fn review(
+    pub(crate) fn reap(
         &self,
         input: &ReviewInput,
         has_caught_up: impl Fn(NodeId, Index) -> bool,
@@ -270,7 +270,7 @@ mod tests {
     fn slow_transfer_that_outpaces_the_log_is_not_aborted() {
         let transfers = Transfers::default();
         let first_checkpoint = checkpoint(7);
-        let mut stream = transfers.enter(1, first_checkpoint.clone(), at(0), 1_000);
+        let mut stream = transfers.register(1, first_checkpoint.clone(), at(0), 1_000);
 
         // Every 14 seconds, just within the timeout, 10 bytes are sent and 9 bytes are applied.
         for step in 0..1_000 {
@@ -278,18 +278,18 @@ mod tests {
             // Every other chunk comes over a new stream.
             if step % 2 == 0 {
                 let kept = transfers.in_progress(1, 7).unwrap();
-                stream = transfers.enter(1, kept, at(secs), 1_000 + 9 * step);
+                stream = transfers.register(1, kept, at(secs), 1_000 + 9 * step);
             }
             assert!(transfers.take(1, stream, 10 * step, at(secs)).is_some());
-            transfers.review(&input(secs + 13, 1_000 + 9 * step), |_, _| false);
+            transfers.reap(&input(secs + 13, 1_000 + 9 * step), |_, _| false);
             assert_eq!(transfers.oldest_index(), Some(7), "step {step}");
         }
 
         // The log is kept after the last chunk, until the receiver has caught up.
         transfers.finish(1, stream);
-        transfers.review(&input(14_000, 9_900), |_, _| false);
+        transfers.reap(&input(14_000, 9_900), |_, _| false);
         assert_eq!(transfers.oldest_index(), Some(7), "receiver has not loaded it yet");
-        transfers.review(&input(14_000, 9_900), |to, index| (to, index) == (1, 7));
+        transfers.reap(&input(14_000, 9_900), |to, index| (to, index) == (1, 7));
         assert_eq!(transfers.oldest_index(), None);
     }
 
@@ -302,7 +302,7 @@ mod tests {
         assert_eq!(transfers.oldest_index(), Some(7));
 
         // A newer checkpoint was stored just before the sender listed the manifests.
-        transfers.enter(1, checkpoint(9), at(0), 0);
+        transfers.register(1, checkpoint(9), at(0), 0);
         drop(successful);
         assert_eq!(transfers.oldest_index(), Some(9));
     }
@@ -319,10 +319,10 @@ mod tests {
 
         // Member 1 reads nothing and gets the usual timeout. Member 2 has read everything, and gets
         // 50 more seconds to load the records.
-        transfers.enter(1, large.clone(), at(0), 0);
-        transfers.finish(2, transfers.enter(2, large, at(0), 0));
+        transfers.register(1, large.clone(), at(0), 0);
+        transfers.finish(2, transfers.register(2, large, at(0), 0));
         for (secs, remaining) in [(15, 2), (16, 1), (65, 1), (66, 0)] {
-            transfers.review(&input(secs, 0), |_, _| false);
+            transfers.reap(&input(secs, 0), |_, _| false);
             assert_eq!(transfers.count(), remaining, "after {secs} s");
         }
     }
@@ -330,12 +330,12 @@ mod tests {
     #[test]
     fn transfer_timeout_allows_for_writing_one_http2_window() {
         let transfers = Transfers::default();
-        let stream = transfers.enter(1, checkpoint(7), at(0), 0);
+        let stream = transfers.register(1, checkpoint(7), at(0), 0);
         transfers.take(1, stream, 1 << 30, at(0));
 
         // The receiver gets up to 32 extra seconds to write the data that it has buffered.
         for (secs, remaining) in [(15 + 31, 1), (15 + 32, 0)] {
-            transfers.review(&input(secs, 0), |_, _| false);
+            transfers.reap(&input(secs, 0), |_, _| false);
             assert_eq!(transfers.count(), remaining, "after {secs} s");
         }
     }
@@ -343,10 +343,9 @@ mod tests {
     #[test]
     fn stalled_or_lagging_transfer_is_aborted_and_releases_the_log() {
         let transfers = Transfers::default();
-        let review =
-            |secs, applied_bytes| transfers.review(&input(secs, applied_bytes), |_, _| true);
-        let stalled = transfers.enter(1, checkpoint(7), at(0), 0);
-        let lagging = transfers.enter(2, checkpoint(9), at(0), 0);
+        let review = |secs, applied_bytes| transfers.reap(&input(secs, applied_bytes), |_, _| true);
+        let stalled = transfers.register(1, checkpoint(7), at(0), 0);
+        let lagging = transfers.register(2, checkpoint(9), at(0), 0);
 
         review(14, 100);
         assert_eq!((transfers.count(), transfers.oldest_index()), (2, Some(7)));
@@ -365,8 +364,8 @@ mod tests {
     #[test]
     fn new_stream_invalidates_the_old_stream_of_the_same_receiver() {
         let transfers = Transfers::default();
-        let old = transfers.enter(1, checkpoint(11), at(20), 0);
-        let new = transfers.enter(1, checkpoint(12), at(21), 0);
+        let old = transfers.register(1, checkpoint(11), at(20), 0);
+        let new = transfers.register(1, checkpoint(12), at(21), 0);
 
         assert!(transfers.take(1, old, 0, at(21)).is_none());
         assert!(transfers.take(1, new, 0, at(21)).is_some());

@@ -19,7 +19,7 @@ use crate::settings::Settings;
 use crate::space::Space;
 use crate::startup::server_config::ServerConfig;
 use crate::state::{
-    FullAccess, LeaseDeadlines, Records, Removal, Repairs, State, Watchers, Writer,
+    FullAccess, LeaseDeadlines, Records, Repairs, State, SweepProgress, Watchers, Writer,
 };
 use crate::transport::copy_detector::CopyDetector;
 use crate::transport::peer::PeerHandles;
@@ -51,7 +51,7 @@ pub(super) struct Handles {
     pub(super) space: Arc<Space>,
     pub(super) authenticator: Arc<Authenticator>,
     pub(super) watchers: Arc<Watchers>,
-    pub(super) removal: Arc<Removal>,
+    pub(super) sweep_progress: Arc<SweepProgress>,
     pub(super) checkpoints: Arc<CheckpointSchedule>,
     pub(super) files: Arc<DataFileTable>,
     pub(super) admission: Arc<Admission>,
@@ -94,7 +94,7 @@ impl Handles {
         let admission = Admission::new(&config.limits, clock.clone());
         let hub = Hub::new(config.hub_options(env.seed), state.revision());
         let watchers = Arc::new(Watchers::new(hub, clock.clone()));
-        let removal = Removal::new(state.read().store.compact_revision());
+        let sweep_progress = SweepProgress::new(state.read().store.compact_revision());
         let dir = data_dir.checkpoint_dir();
         let applied = status.view().applied;
         let checkpoints = Arc::new(CheckpointSchedule::new(config.checkpoints, dir, applied));
@@ -135,7 +135,7 @@ impl Handles {
             space: Arc::new(space),
             authenticator,
             watchers,
-            removal,
+            sweep_progress,
             checkpoints,
             files,
             admission,
@@ -237,7 +237,7 @@ impl ServiceHandles {
             context: handles.context.clone(),
             trusted: handles.trusted_state(),
             lifecycle: handles.lifecycle.clone(),
-            removal: handles.removal.clone(),
+            sweep_progress: handles.sweep_progress.clone(),
             files: handles.files.clone(),
             throttler: throttler.clone(),
             running: Signal::new(0),

@@ -98,7 +98,7 @@ impl Handles {
             quarantine: self.quarantine.clone(),
             inbox: self.inbox.clone(),
             space: self.space.clone(),
-            removal: self.removal.clone(),
+            sweep_progress: self.sweep_progress.clone(),
             checkpoints: self.checkpoints.clone(),
             files: self.files.clone(),
             peers: self.peers.clone(),
@@ -165,7 +165,7 @@ impl Handles {
             space: self.space.clone(),
             authenticator: self.authenticator.clone(),
             watchers: self.watchers.clone(),
-            removal: self.removal.clone(),
+            sweep_progress: self.sweep_progress.clone(),
             checkpoints: self.checkpoints.clone(),
             files: self.files.clone(),
             writer,
@@ -176,7 +176,7 @@ impl Handles {
         Compactor {
             context: self.context.clone(),
             records: self.records.clone(),
-            removal: self.removal.clone(),
+            sweep_progress: self.sweep_progress.clone(),
             files: self.files.clone(),
         }
     }

@@ -54,7 +54,7 @@ pub enum InvalidEntry {
 }
 
 /// An entry that is being applied.
-pub struct Applying {
+pub struct ApplyingEntry {
     /// The feature version that the operation requires (see `operations`) or enables.
     pub feature_version: u32,
     position: Position,
@@ -94,7 +94,8 @@ impl Progress {
 /// A transaction or range deletion in progress.
 struct Write {
     transaction: Transaction,
-    /// The number of its changes that `detach_early` has already applied to the leases.
+    /// The number of its changes that `detach_keys_incrementally` has already applied to the
+    /// leases.
     detached_count: usize,
 }
 
@@ -102,7 +103,7 @@ struct Write {
 struct RevokeLeases {
     ids: IntoIter<i64>,
     /// The lease whose keys are being deleted.
-    ending: Option<RevokingLease>,
+    revoking: Option<RevokingLease>,
     /// Whether the leases expired, as opposed to being revoked by a client.
     expired: bool,
 }
@@ -196,7 +197,7 @@ impl StateMachine {
     }
 
     /// Marks this state as lost because it is missing a value that no other member can supply.
-    pub fn lose(&mut self) {
+    pub fn mark_lost(&mut self) {
         self.is_lost = true;
     }
 
@@ -286,7 +287,7 @@ impl StateMachine {
         &self,
         entry: &Entry,
         now: Duration,
-    ) -> std::result::Result<Applying, InvalidEntry> {
+    ) -> std::result::Result<ApplyingEntry, InvalidEntry> {
         assert!(!self.is_lost, "entry {} is applied to a lost state", entry.index);
         assert_eq!(
             entry.index,
@@ -343,7 +344,7 @@ impl StateMachine {
         }
 
         let position = Position { index: entry.index, term: entry.term };
-        Ok(Applying { feature_version, position, now, outcome, identity, work })
+        Ok(ApplyingEntry { feature_version, position, now, outcome, identity, work })
     }
 
     /// Continues applying an entry, and returns the outcome once it is fully applied. Until then,
@@ -356,7 +357,7 @@ impl StateMachine {
     /// can't currently read. Call again to retry.
     pub fn resume_apply(
         &mut self,
-        applying: &mut Applying,
+        applying: &mut ApplyingEntry,
         budget: &mut usize,
     ) -> Result<Option<Outcome>> {
         // Operations read their own entry's index and term from `applied`, so advance it now and
@@ -408,7 +409,7 @@ impl StateMachine {
         }
 
         let authorizer = self.authorizer(identity);
-        authorizer.check(&operation.needs)?;
+        authorizer.check(&operation.required_access)?;
         if let Op::LeaseGrant(grant) = op
             && self.attaches_orphans()
         {
@@ -434,10 +435,10 @@ impl StateMachine {
     /// Executes an entry, or a part of it. Returns `None` if the entry is not complete.
     fn execute_entry(
         &mut self,
-        applying: &mut Applying,
+        applying: &mut ApplyingEntry,
         budget: &mut usize,
     ) -> Result<Option<Response>> {
-        let Applying { now, outcome, identity, work, .. } = applying;
+        let ApplyingEntry { now, outcome, identity, work, .. } = applying;
         if let RemainingWork::Op(op) = work {
             self.check_allowed(op, identity)?;
         }
@@ -446,8 +447,8 @@ impl StateMachine {
         // stays in `work`, so that the next call can retry it.
         if let RemainingWork::Op(Op::Put(request)) = work {
             let written = self.store.put(request, &|lease| self.lessor.exists(lease))?;
-            if written.concerns_leases {
-                self.move_keys(&written.changes);
+            if written.changes_lease_keys {
+                self.reattach_keys(&written.changes);
             }
             return Ok(Some(self.finish_write(written, outcome)));
         }
@@ -485,13 +486,13 @@ impl StateMachine {
         let lease_exists = |lease| self.lessor.exists(lease);
         match self.store.resume_write(&mut write.transaction, &lease_exists, budget)? {
             Some(written) => {
-                if written.concerns_leases {
-                    self.move_keys(&written.changes[write.detached_count..]);
+                if written.changes_lease_keys {
+                    self.reattach_keys(&written.changes[write.detached_count..]);
                 }
                 Ok(Some(self.finish_write(written, outcome)))
             }
             None => {
-                self.detach_early(write);
+                self.detach_keys_incrementally(write);
                 Ok(None)
             }
         }
@@ -503,12 +504,12 @@ impl StateMachine {
     /// Permission checks read a lease's keys between steps. If the write also attaches keys, they
     /// could find a set that the lease has neither before nor after the write, so such a write
     /// updates all leases in its last step.
-    fn detach_early(&mut self, write: &mut Write) {
+    fn detach_keys_incrementally(&mut self, write: &mut Write) {
         if write.transaction.attaches_keys() {
             return;
         }
         let changes = write.transaction.changes();
-        self.move_keys(&changes[write.detached_count..]);
+        self.reattach_keys(&changes[write.detached_count..]);
         write.detached_count = changes.len();
     }
 
@@ -538,24 +539,24 @@ impl StateMachine {
                 self.auth.disable();
                 self.finish_auth_change(AuthEvent::Disabled, outcome)
             }
-            Op::AuthUserAdd(user) => self.extend_auth(|auth| {
+            Op::AuthUserAdd(user) => self.apply_additive_auth(|auth| {
                 auth.add_user(&user.name, user.hashed_password.into(), user.options)
             })?,
             Op::AuthUserDelete(user) => {
                 self.auth.delete_user(&user.name)?;
-                self.finish_auth_change(AuthEvent::SignedOut(user.name), outcome)
+                self.finish_auth_change(AuthEvent::TokensRevoked(user.name), outcome)
             }
             Op::AuthUserChangePassword(user) => {
                 self.auth.change_password(&user.name, user.hashed_password.into())?;
-                self.finish_auth_change(AuthEvent::SignedOut(user.name), outcome)
+                self.finish_auth_change(AuthEvent::TokensRevoked(user.name), outcome)
             }
             Op::AuthUserGrantRole(grant) => {
-                self.extend_auth(|auth| auth.grant_role(&grant.user, &grant.role))?
+                self.apply_additive_auth(|auth| auth.grant_role(&grant.user, &grant.role))?
             }
             Op::AuthUserRevokeRole(revoke) => {
                 self.change_auth(outcome, |auth| auth.revoke_role(&revoke.name, &revoke.role))?
             }
-            Op::AuthRoleAdd(role) => self.extend_auth(|auth| auth.add_role(&role.name))?,
+            Op::AuthRoleAdd(role) => self.apply_additive_auth(|auth| auth.add_role(&role.name))?,
             Op::AuthRoleDelete(role) => {
                 self.change_auth(outcome, |auth| auth.delete_role(&role.role))?
             }
@@ -613,7 +614,7 @@ impl StateMachine {
         self.auth.password_of(&request.username)?;
 
         let token = format!("{}.{}", request.token, self.applied.index);
-        outcome.auth = Some(AuthEvent::SignedIn {
+        outcome.auth = Some(AuthEvent::TokenIssued {
             user: request.username,
             token: token.clone(),
             issued_at_ms: request.issued_at_ms,
@@ -622,7 +623,7 @@ impl StateMachine {
     }
 
     /// Applies an auth change that can only permit more, so no watcher needs to be reauthorized.
-    fn extend_auth(
+    fn apply_additive_auth(
         &mut self,
         change: impl FnOnce(&mut AuthStore) -> Result<()>,
     ) -> Result<Response> {
@@ -655,7 +656,7 @@ impl StateMachine {
     }
 
     /// Moves the keys of these changes from their previous leases to their new ones.
-    fn move_keys(&mut self, changes: &[Change]) {
+    fn reattach_keys(&mut self, changes: &[Change]) {
         for change in changes {
             let old_lease = change.prev_lease();
             let new_lease = if change.deleted { 0 } else { change.kv.lease };
@@ -702,8 +703,8 @@ impl StateMachine {
 
     /// Starts revoking a lease. `revoke_leases` deletes its keys.
     fn begin_revoke(&mut self, id: i64) -> Result<Progress> {
-        let ending = Some(self.remove_lease(id)?);
-        let leases = RevokeLeases { ids: Vec::new().into_iter(), ending, expired: false };
+        let revoking = Some(self.remove_lease(id)?);
+        let leases = RevokeLeases { ids: Vec::new().into_iter(), revoking, expired: false };
         Ok(Progress::Remaining(RemainingWork::RevokeLeases(leases)))
     }
 
@@ -712,7 +713,7 @@ impl StateMachine {
         let ids = self.expired(expire).into_iter();
         Progress::Remaining(RemainingWork::RevokeLeases(RevokeLeases {
             ids,
-            ending: None,
+            revoking: None,
             expired: true,
         }))
     }
@@ -733,7 +734,7 @@ impl StateMachine {
     ) -> Option<Response> {
         let expired = leases.expired;
         loop {
-            if let Some(lease) = &mut leases.ending {
+            if let Some(lease) = &mut leases.revoking {
                 // Only puts check whether a lease exists, so the callback is unused.
                 let step = self.store.resume_write(&mut lease.deletion, &|_| false, budget);
                 // `?` returns if the budget has run out. The next call resumes this deletion.
@@ -747,14 +748,14 @@ impl StateMachine {
 
             let Some(id) = leases.ids.next() else { break };
             // An ID without a lease is skipped.
-            leases.ending = self.remove_lease(id).ok();
+            leases.revoking = self.remove_lease(id).ok();
             if *budget == 0 {
                 return None;
             }
             *budget -= 1;
         }
 
-        leases.ending = None;
+        leases.revoking = None;
         if expired {
             Some(Response::Done)
         } else {
@@ -766,8 +767,8 @@ impl StateMachine {
     /// appended in a different term from the one in which the leader decided on it, because a later
     /// leader may have renewed the leases (etcd issues 12528 and 15247).
     fn expired(&mut self, expire: raftpb::LeaseExpire) -> Vec<i64> {
-        let named = expire.ids.into_iter().zip(expire.granted_at);
-        let mut due: Vec<Grant> = named.map(|(id, index)| Grant { id, index }).collect();
+        let grants = expire.ids.into_iter().zip(expire.granted_at);
+        let mut due: Vec<Grant> = grants.map(|(id, index)| Grant { id, index }).collect();
         if expire.term != self.applied.term {
             self.lessor.retry_expirations(&due);
             return Vec::new();
@@ -775,7 +776,7 @@ impl StateMachine {
 
         // While the proposal was in flight, a client may have revoked a lease and granted another
         // one with the same ID.
-        due.retain(|grant| self.lessor.holds(*grant));
+        due.retain(|grant| self.lessor.is_current_grant(*grant));
         due.into_iter().map(|grant| grant.id).collect()
     }
 
@@ -794,16 +795,16 @@ impl StateMachine {
     fn alarm(&mut self, request: &api::AlarmRequest) -> Response {
         let member_id = request.member_id;
         let kind = request.alarm();
-        let about = vec![AlarmMember { member_id, alarm: kind.into() }];
+        let affected = vec![AlarmMember { member_id, alarm: kind.into() }];
         let alarms = match request.action() {
             AlarmAction::Get => self.alarms.list(kind),
             AlarmAction::Activate => {
                 self.alarms.activate(member_id, kind);
-                about
+                affected
             }
             AlarmAction::Deactivate => {
                 let was_raised = self.alarms.deactivate(member_id, kind);
-                if was_raised { about } else { Vec::new() }
+                if was_raised { affected } else { Vec::new() }
             }
         };
 

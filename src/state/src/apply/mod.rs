@@ -29,7 +29,7 @@ pub mod request;
 pub(crate) mod snapshot;
 pub mod validation;
 
-pub use machine::{Applying, InvalidEntry, Position, StateMachine};
+pub use machine::{ApplyingEntry, InvalidEntry, Position, StateMachine};
 pub use outcome::{AuthEvent, LeaseEvent, Outcome, Response, RevisionChanges};
 pub use permission::Authorizer;
 pub use snapshot::{BadSection, Image, encode_sections, recorded_hash, recorded_members};

@@ -33,7 +33,7 @@ pub struct Operation<'a> {
     /// The cost charged against the quota.
     pub cost: Cost<'a>,
     /// The permission required of the caller.
-    pub needs: RequiredAccess<'a>,
+    pub required_access: RequiredAccess<'a>,
     /// The lowest feature version that supports the operation.
     pub feature_version: u32,
 }
@@ -135,11 +135,21 @@ pub fn feature_version_of_lease(id: i64) -> u32 {
 }
 
 /// An operation on keys or leases.
-fn data<'a>(name: &'static str, cost: Cost<'a>, needs: RequiredAccess<'a>) -> Operation<'a> {
-    Operation { name, touches_data: true, cost, needs, feature_version: 1 }
+fn data<'a>(
+    name: &'static str,
+    cost: Cost<'a>,
+    required_access: RequiredAccess<'a>,
+) -> Operation<'a> {
+    Operation { name, touches_data: true, cost, required_access, feature_version: 1 }
 }
 
 /// An operation on the cluster itself, or on its users and roles.
-fn cluster<'a>(name: &'static str, needs: RequiredAccess<'a>) -> Operation<'a> {
-    Operation { name, touches_data: false, cost: Cost::Nothing, needs, feature_version: 1 }
+fn cluster<'a>(name: &'static str, required_access: RequiredAccess<'a>) -> Operation<'a> {
+    Operation {
+        name,
+        touches_data: false,
+        cost: Cost::Nothing,
+        required_access,
+        feature_version: 1,
+    }
 }

@@ -56,7 +56,7 @@ pub enum AuthEvent {
     /// Authentication was disabled, which revokes all tokens.
     Disabled,
     /// A user has authenticated.
-    SignedIn {
+    TokenIssued {
         /// The user's name.
         user: String,
         /// The token that was issued.
@@ -65,7 +65,7 @@ pub enum AuthEvent {
         issued_at_ms: u64,
     },
     /// A user was deleted or their password changed, which revokes their tokens.
-    SignedOut(String),
+    TokensRevoked(String),
 }
 
 /// The outcome of one entry.

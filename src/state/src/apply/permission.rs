@@ -25,7 +25,7 @@ impl Authorizer<'_> {
     /// # Errors
     ///
     /// Returns `PermissionDenied`, or an authentication error if the caller's identity is rejected.
-    pub fn check(&self, needs: &RequiredAccess) -> Result<()> {
+    pub fn check(&self, required_access: &RequiredAccess) -> Result<()> {
         if !self.auth.is_enabled() {
             return Ok(());
         }
@@ -34,14 +34,14 @@ impl Authorizer<'_> {
             return Err(Error::InvalidAuthToken);
         }
 
-        match needs {
+        match required_access {
             RequiredAccess::Nothing => Ok(()),
             RequiredAccess::Server => match self.identity {
                 Identity::Server => Ok(()),
                 _ => Err(Error::PermissionDenied),
             },
-            RequiredAccess::User => self.auth.is_user(self.identity),
-            RequiredAccess::Admin => self.auth.is_admin(self.identity),
+            RequiredAccess::User => self.auth.check_authenticated(self.identity),
+            RequiredAccess::Admin => self.auth.check_admin(self.identity),
             RequiredAccess::Put(put) => self.check_put(put),
             RequiredAccess::Delete(delete) => self.check_delete(delete),
             RequiredAccess::Txn(txn) => self.check_txn(txn),
@@ -87,7 +87,7 @@ impl Authorizer<'_> {
 
     /// Checks that the caller may write every key attached to a lease.
     fn check_lease(&self, id: i64) -> Result<()> {
-        self.auth.is_user(self.identity)?;
+        self.auth.check_authenticated(self.identity)?;
         if !self.must_check_keys(id) {
             return Ok(());
         }
@@ -108,7 +108,7 @@ impl Authorizer<'_> {
     ///
     /// Returns `PermissionDenied`, or an authentication error if the caller's identity is rejected.
     pub fn check_lease_keys(&self, id: i64) -> Result<()> {
-        self.auth.is_user(self.identity)?;
+        self.auth.check_authenticated(self.identity)?;
         if !self.must_check_keys(id) {
             return Ok(());
         }
@@ -118,7 +118,7 @@ impl Authorizer<'_> {
     /// Whether the lease has keys and the caller is not an admin. Otherwise even stale credentials
     /// are accepted, as in etcd.
     fn must_check_keys(&self, id: i64) -> bool {
-        self.lessor.keys(id).next().is_some() && self.auth.is_admin(self.identity).is_err()
+        self.lessor.keys(id).next().is_some() && self.auth.check_admin(self.identity).is_err()
     }
 }
 
@@ -161,11 +161,11 @@ mod tests {
     }
 
     /// Also checks that root has the access, and that unauthenticated callers do not.
-    fn is_denied_to_ann(needs: &RequiredAccess) -> bool {
+    fn is_denied_to_ann(required_access: &RequiredAccess) -> bool {
         let (auth, lessor) = auth_and_leases();
         let user = |name| Identity::user(name, auth.revision());
         let check = |identity| {
-            Authorizer { auth: &auth, lessor: &lessor, identity: &identity }.check(needs)
+            Authorizer { auth: &auth, lessor: &lessor, identity: &identity }.check(required_access)
         };
         assert_eq!(check(user(ROOT)), Ok(()));
         assert_eq!(check(Identity::Anonymous), Err(Error::UserEmpty));

@@ -19,14 +19,14 @@ pub(super) enum Access {
 
 /// The keys that one or more roles may read and write.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Allowed {
+pub(super) struct AllowedKeys {
     read: Ranges,
     write: Ranges,
 }
 
-impl Allowed {
-    pub(super) fn of(permissions: &[Permission]) -> Allowed {
-        let mut allowed = Allowed::default();
+impl AllowedKeys {
+    pub(super) fn of(permissions: &[Permission]) -> AllowedKeys {
+        let mut allowed = AllowedKeys::default();
         for permission in permissions {
             allowed.add(permission);
         }
@@ -62,25 +62,29 @@ impl Allowed {
 /// the auth store. Authorization decisions do not depend on what is cached.
 #[derive(Debug, Default)]
 pub(super) struct UnionCache {
-    by_user: BTreeMap<String, Arc<Allowed>>,
+    by_user: BTreeMap<String, Arc<AllowedKeys>>,
     /// The number of ranges that were merged into the unions.
     pub(super) range_count: usize,
 }
 
 impl UnionCache {
-    pub(super) fn get(&self, user: &str) -> Option<Arc<Allowed>> {
+    pub(super) fn get(&self, user: &str) -> Option<Arc<AllowedKeys>> {
         self.by_user.get(user).cloned()
     }
 
     /// Computes and caches the union of a user's roles. Returns `None` if it does not fit.
-    pub(super) fn insert(&mut self, user: &str, roles: &[&Allowed]) -> Option<Arc<Allowed>> {
+    pub(super) fn insert(
+        &mut self,
+        user: &str,
+        roles: &[&AllowedKeys],
+    ) -> Option<Arc<AllowedKeys>> {
         let range_count: usize = roles.iter().map(|role| role.range_count()).sum();
         if self.range_count + range_count > CACHED_RANGES_MAX.get() {
             return None;
         }
         self.range_count += range_count;
 
-        let mut union = Allowed::default();
+        let mut union = AllowedKeys::default();
         for role in roles {
             union.read.union(role.read.clone());
             union.write.union(role.write.clone());

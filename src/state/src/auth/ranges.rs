@@ -93,11 +93,11 @@ pub(crate) enum End<'a> {
 
 /// Returns the end of a permitted range that contains the key, or `None` if there is none. Unlike
 /// in `Ranges`, another permitted range may touch or overlap that one.
-pub(crate) type Permitted<'a, 'ranges> = &'a dyn Fn(&[u8]) -> Option<End<'ranges>>;
+pub(crate) type PermittedRangeLookup<'a, 'ranges> = &'a dyn Fn(&[u8]) -> Option<End<'ranges>>;
 
 /// Whether all keys of a range are permitted. `range_end` is as for `Ranges::insert`. An empty
 /// range is covered if `key` is.
-pub(crate) fn covers(permitted: Permitted, key: &[u8], range_end: &[u8]) -> bool {
+pub(crate) fn covers(permitted: PermittedRangeLookup, key: &[u8], range_end: &[u8]) -> bool {
     let mut from = key;
     // Hop from the end of one permitted range into the next, until a gap or `range_end`.
     loop {
@@ -116,7 +116,7 @@ pub(crate) fn covers(permitted: Permitted, key: &[u8], range_end: &[u8]) -> bool
 ///
 /// Only one key per range is examined, regardless of the size of the set.
 pub(crate) fn contains_all<'a>(
-    permitted: Permitted,
+    permitted: PermittedRangeLookup,
     first_from: impl Fn(&[u8]) -> Option<&'a Bytes>,
 ) -> bool {
     let mut next = first_from(&[]);

@@ -2,10 +2,10 @@
 //!
 //! The rules, check order and errors match etcd's (`server/auth/store.go`).
 
-use super::allowed::{Access, Allowed, UnionCache};
+use super::allowed::{Access, AllowedKeys, UnionCache};
 use super::hash;
 use super::identity::{ANY_REVISION, Fingerprint, Identity, User as Caller};
-use super::ranges::{Permitted, contains_all, covers};
+use super::ranges::{PermittedRangeLookup, contains_all, covers};
 use super::stored::{StoredAuth, StoredAuthError, StoredItem};
 use crate::counter::is_counter;
 use crate::work::WorkCounter;
@@ -52,7 +52,7 @@ pub struct AuthStore {
     ///
     /// Not persisted: loading resets it to the loaded revision. It therefore differs between
     /// members, and apply must not depend on it.
-    password_since: BTreeMap<String, u64>,
+    password_revisions: BTreeMap<String, u64>,
     /// The users, roles and permissions visited.
     pub(crate) work: WorkCounter,
 }
@@ -80,7 +80,7 @@ struct UserEntry {
 #[derive(Debug, PartialEq)]
 struct RoleEntry {
     role: Role,
-    allowed: Allowed,
+    allowed: AllowedKeys,
 }
 
 impl AuthStore {
@@ -106,7 +106,11 @@ impl AuthStore {
         assert_eq!(self.hash, users.chain(roles).fold(0, u64::wrapping_add), "stale auth hash");
 
         for (name, RoleEntry { role, allowed }) in &self.roles {
-            assert_eq!(*allowed, Allowed::of(&role.key_permission), "stale ranges of role {name}");
+            assert_eq!(
+                *allowed,
+                AllowedKeys::of(&role.key_permission),
+                "stale ranges of role {name}"
+            );
         }
     }
 
@@ -117,7 +121,7 @@ impl AuthStore {
     /// # Errors
     ///
     /// Returns `PermissionDenied` if the caller's roles don't cover the range, or any error from
-    /// `is_unchanged`.
+    /// `check_unchanged`.
     pub fn may_read(&self, identity: &Identity, key: &[u8], range_end: &[u8]) -> Result<()> {
         self.check_access(identity, Access::Read, |permitted| covers(permitted, key, range_end))
     }
@@ -127,7 +131,7 @@ impl AuthStore {
     /// # Errors
     ///
     /// Returns `PermissionDenied` if the caller's roles don't cover the range, or any error from
-    /// `is_unchanged`.
+    /// `check_unchanged`.
     pub fn may_write(&self, identity: &Identity, key: &[u8], range_end: &[u8]) -> Result<()> {
         self.check_access(identity, Access::Write, |permitted| covers(permitted, key, range_end))
     }
@@ -157,7 +161,7 @@ impl AuthStore {
         &self,
         identity: &Identity,
         access: Access,
-        is_covered: impl Fn(Permitted) -> bool,
+        is_covered: impl Fn(PermittedRangeLookup) -> bool,
     ) -> Result<()> {
         let Some(caller) = self.user_to_check(identity)? else { return Ok(()) };
         self.check_revision(caller)?;
@@ -178,7 +182,7 @@ impl AuthStore {
     }
 
     /// Iterates over the permissions of each of a user's roles.
-    fn allowed_by_role<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a Allowed> {
+    fn allowed_by_role<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a AllowedKeys> {
         user.roles.iter().filter_map(|name| {
             self.work.add(1);
             Some(&self.roles.get(name)?.allowed)
@@ -186,7 +190,7 @@ impl AuthStore {
     }
 
     /// The union of a user's roles, or `None` if there are only a few or the cache is full.
-    fn union_of(&self, name: &str, user: &User) -> Option<Arc<Allowed>> {
+    fn union_of(&self, name: &str, user: &User) -> Option<Arc<AllowedKeys>> {
         if user.roles.len() <= SEARCHED_ROLES_MAX.get() {
             return None;
         }
@@ -195,7 +199,7 @@ impl AuthStore {
             return Some(union);
         }
 
-        let roles: Vec<&Allowed> = self.allowed_by_role(user).collect();
+        let roles: Vec<&AllowedKeys> = self.allowed_by_role(user).collect();
         let ranges_before = unions.range_count;
         let union = unions.insert(name, &roles);
         self.work.add(unions.range_count - ranges_before);
@@ -207,8 +211,8 @@ impl AuthStore {
     ///
     /// # Errors
     ///
-    /// Returns `AuthOldRevision` if they have changed, or any error from `is_user`.
-    pub fn is_unchanged(&self, identity: &Identity) -> Result<()> {
+    /// Returns `AuthOldRevision` if they have changed, or any error from `check_authenticated`.
+    pub fn check_unchanged(&self, identity: &Identity) -> Result<()> {
         let Some(user) = self.user_to_check(identity)? else { return Ok(()) };
         self.check_revision(user)
     }
@@ -224,7 +228,7 @@ impl AuthStore {
     ///
     /// If authentication is enabled, fails for an anonymous caller, an invalid token, or a token
     /// whose user was deleted or may have changed their password since it was issued.
-    pub fn is_user(&self, identity: &Identity) -> Result<()> {
+    pub fn check_authenticated(&self, identity: &Identity) -> Result<()> {
         self.user_to_check(identity).map(|_| ())
     }
 
@@ -233,8 +237,8 @@ impl AuthStore {
     /// # Errors
     ///
     /// Returns `PermissionDenied` if the user lacks the role, `UserEmpty` or `UserNotFound` if the
-    /// name is empty or unknown, or any error from `is_user`.
-    pub fn is_admin(&self, identity: &Identity) -> Result<()> {
+    /// name is empty or unknown, or any error from `check_authenticated`.
+    pub fn check_admin(&self, identity: &Identity) -> Result<()> {
         let Some(user) = self.user_to_check(identity)? else { return Ok(()) };
         match self.users.get(&*user.name) {
             Some(entry) if entry.is_root => Ok(()),
@@ -267,8 +271,8 @@ impl AuthStore {
         // Only a token is tied to a password.
         let Some(token_password) = user.password else { return Ok(()) };
         let current_password = self.fingerprint_of(&user.name);
-        let password_since = self.password_since.get(&*user.name);
-        let is_token_recent = password_since.is_some_and(|since| *since <= user.revision);
+        let password_revisions = self.password_revisions.get(&*user.name);
+        let is_token_recent = password_revisions.is_some_and(|since| *since <= user.revision);
         if current_password == Some(token_password) && is_token_recent {
             return Ok(());
         }
@@ -310,9 +314,9 @@ impl AuthStore {
     ///
     /// Fails if the caller is neither that user nor an admin, or if the user does not exist.
     pub fn roles_of(&self, identity: &Identity, name: &str) -> Result<Vec<String>> {
-        self.is_user(identity)?;
+        self.check_authenticated(identity)?;
         if !matches!(identity, Identity::User(user) if *user.name == *name) {
-            self.is_admin(identity)?;
+            self.check_admin(identity)?;
         }
         Ok(self.user(name)?.roles.clone())
     }
@@ -324,9 +328,9 @@ impl AuthStore {
     ///
     /// Fails if the caller neither has that role nor is an admin, or if the role does not exist.
     pub fn permissions_of(&self, identity: &Identity, name: &str) -> Result<Vec<Permission>> {
-        self.is_user(identity)?;
+        self.check_authenticated(identity)?;
         if !matches!(identity, Identity::User(user) if self.has_role(&user.name, name)) {
-            self.is_admin(identity)?;
+            self.check_admin(identity)?;
         }
 
         let role = self.role(name)?;
@@ -430,7 +434,7 @@ impl AuthStore {
         self.work.add(1 + user.roles.len());
         self.hash = self.hash.wrapping_sub(hash::of_user(&user));
 
-        self.password_since.remove(name);
+        self.password_revisions.remove(name);
         self.bump_revision();
         Ok(())
     }
@@ -456,7 +460,7 @@ impl AuthStore {
             return Err(Error::RoleNotFound);
         }
 
-        if let Err(at) = entry.user.roles.binary_search_by(|known| known.as_str().cmp(role)) {
+        if let Err(at) = entry.user.roles.binary_search_by(|existing| existing.as_str().cmp(role)) {
             entry.user.roles.insert(at, role.to_string());
             entry.is_root |= role == ROOT;
             self.hash = self.hash.wrapping_add(hash::of_grant(&entry.user, role));
@@ -530,15 +534,15 @@ impl AuthStore {
 
         let RoleEntry { role, allowed } = self.roles.get_mut(name).ok_or(Error::RoleNotFound)?;
         let permissions = &mut role.key_permission;
-        match permissions.binary_search_by(|known| compare_ranges(known, granted)) {
+        match permissions.binary_search_by(|existing| compare_ranges(existing, granted)) {
             Ok(index) => {
-                let known = &mut permissions[index];
-                self.hash = self.hash.wrapping_sub(hash::of_permission(&role.name, known));
-                known.perm_type = granted.perm_type;
+                let existing = &mut permissions[index];
+                self.hash = self.hash.wrapping_sub(hash::of_permission(&role.name, existing));
+                existing.perm_type = granted.perm_type;
 
                 // The new type may permit less, and merged ranges can't be taken apart.
                 self.work.add(permissions.len());
-                *allowed = Allowed::of(permissions);
+                *allowed = AllowedKeys::of(permissions);
             }
             Err(index) => {
                 self.work.add_sequential(permissions.len() - index);
@@ -564,7 +568,8 @@ impl AuthStore {
         let before = permissions.len();
         self.work.add(before);
 
-        let is_revoked = |known: &mut Permission| known.key == key && known.range_end == range_end;
+        let is_revoked =
+            |existing: &mut Permission| existing.key == key && existing.range_end == range_end;
         for revoked in permissions.extract_if(.., is_revoked) {
             self.hash = self.hash.wrapping_sub(hash::of_permission(&role.name, &revoked));
         }
@@ -572,7 +577,7 @@ impl AuthStore {
             return Err(Error::PermissionNotGranted);
         }
 
-        *allowed = Allowed::of(permissions);
+        *allowed = AllowedKeys::of(permissions);
         self.bump_revision();
         Ok(())
     }
@@ -589,7 +594,7 @@ impl AuthStore {
     /// Records that a user's password was just set, which invalidates their earlier tokens.
     fn password_changed(&mut self, name: &str) {
         self.bump_revision();
-        self.password_since.insert(name.to_string(), self.revision());
+        self.password_revisions.insert(name.to_string(), self.revision());
     }
 
     fn insert_user(&mut self, name: &str, user: User) {
@@ -606,7 +611,7 @@ impl AuthStore {
     fn insert_role(&mut self, name: &str, role: Role) {
         self.hash = self.hash.wrapping_add(hash::of_role(&role));
 
-        let allowed = Allowed::of(&role.key_permission);
+        let allowed = AllowedKeys::of(&role.key_permission);
         if let Some(replaced) = self.roles.insert(name.to_string(), RoleEntry { role, allowed }) {
             self.hash = self.hash.wrapping_sub(hash::of_role(&replaced.role));
         }
@@ -672,7 +677,7 @@ impl AuthStore {
             let name = item.name()?;
             let user = User::decode(item.value.clone())
                 .map_err(|error| StoredAuthError::User { name: name.clone(), error })?;
-            auth.password_since.insert(name.clone(), auth.revision());
+            auth.password_revisions.insert(name.clone(), auth.revision());
             auth.insert_user(&name, user);
         }
         Ok(auth)
@@ -683,7 +688,7 @@ impl UserEntry {
     /// Removes a role, and returns its part of the hash. Returns `None` if the user lacks the role.
     fn remove_role(&mut self, role: &str) -> Option<u64> {
         // Data written by etcd may list a role twice.
-        let count = self.user.roles.extract_if(.., |known| known == role).count();
+        let count = self.user.roles.extract_if(.., |existing| existing == role).count();
         if count == 0 {
             return None;
         }
@@ -756,10 +761,10 @@ mod tests {
         assert_eq!(auth.may_write(&ann, b"b", one_key), Ok(()));
         assert_eq!(auth.may_write(&ann, b"a", one_key), denied);
         assert_eq!(auth.may_write(&ann, b"b", unbounded), denied);
-        assert_eq!(auth.is_admin(&ann), denied);
+        assert_eq!(auth.check_admin(&ann), denied);
 
         assert_eq!(auth.may_write(&root, b"a", unbounded), Ok(()));
-        assert_eq!(auth.is_admin(&root), Ok(()));
+        assert_eq!(auth.check_admin(&root), Ok(()));
     }
 
     #[test]
@@ -771,7 +776,7 @@ mod tests {
         assert_eq!(auth.may_read(&Identity::Anonymous, b"a", b""), Err(Error::UserEmpty));
         assert_eq!(auth.may_read(&Identity::BadToken, b"a", b""), Err(Error::InvalidAuthToken));
         assert_eq!(auth.may_read(&unknown, b"a", b""), Err(Error::PermissionDenied));
-        assert_eq!(auth.is_admin(&unknown), Err(Error::UserNotFound));
+        assert_eq!(auth.check_admin(&unknown), Err(Error::UserNotFound));
     }
 
     #[test]
@@ -782,7 +787,7 @@ mod tests {
 
         // A request that was authenticated before the change is stale.
         assert_eq!(auth.may_read(&ann, b"a", b""), Err(Error::AuthOldRevision));
-        assert_eq!(auth.is_unchanged(&ann), Err(Error::AuthOldRevision));
+        assert_eq!(auth.check_unchanged(&ann), Err(Error::AuthOldRevision));
 
         // A long-lived request, such as a watch, is checked against the current permissions.
         assert_eq!(auth.may_read(&ann.long_lived(), b"a", b""), Err(Error::PermissionDenied));
@@ -804,7 +809,7 @@ mod tests {
             let mut auth = enabled();
             let old = token(&auth);
             auth.grant_role("ann", ROOT).unwrap();
-            assert_eq!(auth.is_admin(&old), Ok(()), "a new role does not invalidate the token");
+            assert_eq!(auth.check_admin(&old), Ok(()), "a new role does not invalidate the token");
 
             // Set the same hash again, by recreating the user or by changing the password.
             if is_deleted {
@@ -817,9 +822,9 @@ mod tests {
 
             // Only a new token works, both after a reload and without one.
             for auth in [AuthStore::from_stored(&auth.to_stored()).unwrap(), auth] {
-                assert_eq!(auth.is_admin(&old), Err(Error::AuthOldRevision));
-                assert_eq!(auth.is_user(&old), Err(Error::AuthOldRevision));
-                assert_eq!(auth.is_admin(&token(&auth)), Ok(()));
+                assert_eq!(auth.check_admin(&old), Err(Error::AuthOldRevision));
+                assert_eq!(auth.check_authenticated(&old), Err(Error::AuthOldRevision));
+                assert_eq!(auth.check_admin(&token(&auth)), Ok(()));
             }
         }
     }

@@ -94,7 +94,7 @@ fn renewal_restarts_the_countdown() {
 
     let renewed = lessor.renew(1, secs(105));
 
-    assert_eq!(renewed, Ok(Renewed { ttl: 10, grant: grant_of(1), must_reset: false }));
+    assert_eq!(renewed, Ok(Renewed { ttl: 10, grant: grant_of(1), must_reset_ttl: false }));
     assert_eq!(lessor.time_to_live(1, secs(106)).unwrap().remaining, Some(9));
     assert_eq!(lessor.expired(secs(114), 10), []);
     assert_eq!(lessor.expired(secs(115), 10), [grant_of(1)]);
@@ -136,11 +136,11 @@ fn stale_decisions_do_not_affect_regranted_lease() {
     lessor.grant(old, 1000, secs(0)).unwrap();
     lessor.revoke(1).unwrap();
     lessor.grant(new, 1000, secs(5)).unwrap();
-    assert!(lessor.holds(new) && !lessor.holds(old));
+    assert!(lessor.is_current_grant(new) && !lessor.is_current_grant(old));
 
     // A checkpoint of the old grant is ignored, so a renewal has nothing to reset.
     lessor.checkpoint(old, 10);
-    assert!(!lessor.renew(1, secs(6)).unwrap().must_reset);
+    assert!(!lessor.renew(1, secs(6)).unwrap().must_reset_ttl);
 
     // Retrying the old grant's expiry leaves the new grant's expiry in flight.
     assert_eq!(lessor.expired(secs(2000), 10), [new]);
@@ -180,11 +180,11 @@ fn renewal_resets_the_checkpointed_ttl() {
     lessor.checkpoint(lease, 700);
 
     let renewed = lessor.renew(1, secs(301)).unwrap();
-    assert_eq!(renewed, Renewed { ttl: 1000, grant: lease, must_reset: true });
+    assert_eq!(renewed, Renewed { ttl: 1000, grant: lease, must_reset_ttl: true });
 
     // A checkpoint of 0 is the reset. The next checkpoint is due 300 seconds after a renewal.
     lessor.checkpoint(lease, 0);
-    assert!(!lessor.renew(1, secs(302)).unwrap().must_reset);
+    assert!(!lessor.renew(1, secs(302)).unwrap().must_reset_ttl);
     assert_eq!(lessor.due_checkpoints(secs(602), 10), [(lease, 700)]);
 }
 
@@ -197,7 +197,7 @@ fn new_leader_does_not_checkpoint_short_leases() {
     for now in (0..305).map(secs) {
         assert_eq!(lessor.due_checkpoints(now, 10), vec![]);
     }
-    assert!(!lessor.renew(1, secs(304)).unwrap().must_reset);
+    assert!(!lessor.renew(1, secs(304)).unwrap().must_reset_ttl);
 }
 
 /// A short lease keeps a remaining TTL that was logged before 0.6.0 until it is renewed.
@@ -211,7 +211,7 @@ fn logged_remaining_ttl_of_short_lease_is_honored() {
     lessor.promote(secs(100), extend_by(1));
 
     // Both leases expire at 105: the promotion at 100, 4 seconds left and 1 second of extension.
-    assert!(lessor.renew(1, secs(104)).unwrap().must_reset);
+    assert!(lessor.renew(1, secs(104)).unwrap().must_reset_ttl);
     assert_eq!(lessor.expired(secs(104), 10), vec![]);
     assert_eq!(lessor.expired(secs(105), 10), vec![grant_of(2)]);
 }
@@ -225,17 +225,17 @@ fn renewal_resets_in_flight_checkpoint() {
 
     // A renewal needs a reset while a checkpoint is in flight or applied, until the reset is
     // applied.
-    assert!(lessor.renew(1, secs(301)).unwrap().must_reset, "in flight");
+    assert!(lessor.renew(1, secs(301)).unwrap().must_reset_ttl, "in flight");
     assert_eq!(lessor.due_checkpoints(secs(601), 10), vec![], "one at a time");
     lessor.checkpoint(grant_of(1), 700);
-    assert!(lessor.renew(1, secs(601)).unwrap().must_reset, "in the log");
+    assert!(lessor.renew(1, secs(601)).unwrap().must_reset_ttl, "in the log");
     lessor.checkpoint(grant_of(1), 0);
-    assert!(!lessor.renew(1, secs(602)).unwrap().must_reset);
+    assert!(!lessor.renew(1, secs(602)).unwrap().must_reset_ttl);
 
     // A rejected checkpoint changes nothing.
     assert_eq!(lessor.due_checkpoints(secs(902), 10), vec![(grant_of(1), 700)]);
     lessor.retry_checkpoints([grant_of(1), grant_of(44)].into_iter());
-    assert!(!lessor.renew(1, secs(903)).unwrap().must_reset);
+    assert!(!lessor.renew(1, secs(903)).unwrap().must_reset_ttl);
     // The remaining time is rounded up, so that a new leader does not shorten the lease.
     let late = secs(1203) + Duration::from_millis(1);
     assert_eq!(lessor.due_checkpoints(late, 10), vec![(grant_of(1), 700)]);
@@ -436,8 +436,8 @@ proptest! {
             let key = |k: u8| Bytes::from(vec![b'a' + k]);
             match step {
                 Step::Grant(id, ttl) => {
-                    let got = lessor.grant(grant_of(id), ttl, secs(now));
-                    prop_assert_eq!(got.is_ok(), !model.contains_key(&id));
+                    let actual = lessor.grant(grant_of(id), ttl, secs(now));
+                    prop_assert_eq!(actual.is_ok(), !model.contains_key(&id));
                     let deadline = now + ttl as u64;
                     model.entry(id).or_insert(Model { ttl, deadline, ..Model::default() });
                 }
@@ -471,7 +471,7 @@ proptest! {
                             Ok(Renewed {
                                 ttl: l.ttl,
                                 grant: grant_of(id),
-                                must_reset: l.remaining > 0,
+                                must_reset_ttl: l.remaining > 0,
                             })
                         }
                     };
@@ -514,10 +514,10 @@ proptest! {
             listed.sort_unstable();
             prop_assert_eq!(listed, model.keys().copied().collect::<Vec<_>>());
             for (&id, l) in &model {
-                let got = lessor.time_to_live(id, secs(now)).unwrap();
-                prop_assert_eq!(got.granted, l.ttl);
+                let actual = lessor.time_to_live(id, secs(now)).unwrap();
+                prop_assert_eq!(actual.granted, l.ttl);
                 let left = l.deadline as i64 - now as i64;
-                prop_assert_eq!(got.remaining, primary.then_some(left));
+                prop_assert_eq!(actual.remaining, primary.then_some(left));
                 prop_assert_eq!(Vec::from_iter(lessor.keys(id)), Vec::from_iter(&l.keys));
             }
         }

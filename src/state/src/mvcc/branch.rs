@@ -77,9 +77,9 @@ impl Branch {
         }
 
         // Search by the eight bytes after the prefix (the head), and break ties by the full key.
-        let wanted = head(key, self.prefix);
-        let mut slot = self.heads.partition_point(|&head| head < wanted);
-        while self.heads.get(slot) == Some(&wanted) && self.separators[slot] <= key {
+        let key_head = head(key, self.prefix);
+        let mut slot = self.heads.partition_point(|&head| head < key_head);
+        while self.heads.get(slot) == Some(&key_head) && self.separators[slot] <= key {
             slot += 1;
         }
         slot

@@ -31,8 +31,8 @@ impl Store {
         }
 
         // The sweep skipped the tombstones at the previous compact revision, which are now dead.
-        if self.sweep_next.main == self.compacted {
-            self.sweep_next.sub = 0;
+        if self.sweep_position.main == self.compacted {
+            self.sweep_position.sub = 0;
         }
 
         // As in etcd, the hash is skipped if the previous sweep is unfinished, so that back-to-back
@@ -49,21 +49,21 @@ impl Store {
 
     /// Performs one step of background compaction, processing about `max_records` records. Records
     /// are first hashed for HashKV, and the dead ones are then removed. Returns `true` if work
-    /// remains, even if a reader is currently blocking it (see `is_sweep_held`).
+    /// remains, even if a reader is currently blocking it (see `is_sweep_blocked`).
     ///
     /// Responses, `live_bytes` and `state_hash` do not depend on the sweep's progress.
     pub fn compact_step(&mut self, max_records: usize) -> bool {
         if let Some(mut cursor) = self.compaction_hashes.pending.take() {
             let step = cursor.step(self, max_records);
             match step.expect("the cursor was created for this store") {
-                Some(result) => self.compaction_hashes.keep(result),
+                Some(result) => self.compaction_hashes.insert(result),
                 None => self.compaction_hashes.pending = Some(cursor),
             }
             return true;
         }
 
         let mut budget = max_records.max(1);
-        while self.swept < self.compacted && budget > 0 && !self.is_sweep_held() {
+        while self.swept < self.compacted && budget > 0 && !self.is_sweep_blocked() {
             match self.next_revision_to_sweep() {
                 Some(main) if main <= self.compacted => {
                     budget = budget.saturating_sub(self.sweep(main, budget));
@@ -71,7 +71,7 @@ impl Store {
                 _ => {
                     // The next sweep begins with this revision again, because its tombstones stay
                     // only until the next compaction.
-                    self.sweep_next = Point { main: self.compacted, sub: 0 };
+                    self.sweep_position = Point { main: self.compacted, sub: 0 };
                     self.swept = self.compacted;
                 }
             }
@@ -88,17 +88,17 @@ impl Store {
     /// Takes the records that were removed from memory since the last call, so that the caller can
     /// count them as garbage in their data files.
     pub fn take_swept(&mut self) -> Vec<Swept> {
-        std::mem::take(&mut self.swept_out)
+        std::mem::take(&mut self.swept_records)
     }
 
     /// Whether the log has this record: it is live, or the sweep has not removed it yet.
-    pub fn knows(&self, revision: Revision) -> bool {
+    pub fn contains_record(&self, revision: Revision) -> bool {
         let Ok(sub) = u32::try_from(revision.sub) else { return false };
         self.log.find(revision.main, sub).is_some()
     }
 
     /// Whether the last compaction keeps a record.
-    pub(super) fn survives(&self, record: &Version) -> bool {
+    pub(super) fn survives_compaction(&self, record: &Version) -> bool {
         self.survives_at(record, self.compacted)
     }
 
@@ -120,12 +120,12 @@ impl Store {
     /// prevent this, but every read still checks, because a missing pin would otherwise silently
     /// drop keys from a response.
     pub(super) fn check_not_swept(&self, point: Point) -> Result<()> {
-        if point.main <= self.sweep_next.main { Err(Error::Compacted) } else { Ok(()) }
+        if point.main <= self.sweep_position.main { Err(Error::Compacted) } else { Ok(()) }
     }
 
     /// Whether the sweep must wait, because a reader has pinned a revision at which the next
     /// records to remove are still visible.
-    pub fn is_sweep_held(&self) -> bool {
+    pub fn is_sweep_blocked(&self) -> bool {
         // Hashing precedes the sweep and is never blocked by readers.
         if self.compaction_hashes.pending.is_some() {
             return false;
@@ -140,7 +140,7 @@ impl Store {
 
     /// The revision of the next record that the sweep looks at.
     fn next_revision_to_sweep(&self) -> Option<i64> {
-        let Point { main, sub } = self.sweep_next;
+        let Point { main, sub } = self.sweep_position;
         self.log.from(main, sub).next().map(|record| record.main)
     }
 
@@ -150,13 +150,13 @@ impl Store {
     fn sweep(&mut self, main: i64, max: usize) -> usize {
         let records: Vec<_> = self
             .log
-            .from(self.sweep_next.main, self.sweep_next.sub)
+            .from(self.sweep_position.main, self.sweep_position.sub)
             .take_while(|record| record.main == main)
             .take(max)
             .map(|record| (record.sub, record.key, record.tombstone()))
             .collect();
         if let Some((sub, ..)) = records.last() {
-            self.sweep_next = Point { main, sub: sub + 1 };
+            self.sweep_position = Point { main, sub: sub + 1 };
         }
 
         let mut work = records.len();
@@ -193,7 +193,7 @@ impl Store {
         let bytes = u32::try_from(bytes).expect("a record is shorter than 4 GiB");
         let tombstone = if record.tombstone() { Some(self.keys.bytes(record.key)) } else { None };
         let revision = Revision::new(main, i64::from(sub));
-        self.swept_out.push(Swept { revision, superseded_at, tombstone, bytes });
+        self.swept_records.push(Swept { revision, superseded_at, tombstone, bytes });
         self.log.remove(main, sub);
     }
 }

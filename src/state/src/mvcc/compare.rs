@@ -111,7 +111,7 @@ impl Compares {
         let mut last = None;
         let mut found = self.found;
         let mut outcome = Ok(Some(true));
-        let walk = if point == store.tip() { Walk::Live } else { Walk::Ascending };
+        let walk = if point == store.uncommitted_point() { Walk::Live } else { Walk::Ascending };
         store.index.visit(&store.keys, (lower, upper), walk, &mut |id| {
             if *budget == 0 {
                 outcome = Ok(None);
@@ -232,12 +232,12 @@ fn holds_for(store: &Store, compare: &Compare, record: &Version) -> Result<bool>
             store.value(&record.value)?.cmp(&expected)
         }
         Ok(target) => {
-            let numbers = store.log.numbers(record);
+            let meta = store.log.meta(record);
             let actual = match target {
-                CompareTarget::Version => numbers.version,
-                CompareTarget::Create => numbers.create_revision,
+                CompareTarget::Version => meta.version,
+                CompareTarget::Create => meta.create_revision,
                 CompareTarget::Mod => record.main,
-                CompareTarget::Lease => numbers.lease,
+                CompareTarget::Lease => meta.lease,
                 CompareTarget::Value => unreachable!("matched above"),
             };
             actual.cmp(&operand(compare, target))

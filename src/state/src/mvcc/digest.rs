@@ -3,22 +3,22 @@
 use crate::mvcc::record_meta::RecordMeta;
 
 /// An odd mixing constant: the fractional part of the golden ratio.
-const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
+const GOLDEN_GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// A record's contribution to the state hash.
 pub(super) fn of_record(
     (main, sub): (i64, u32),
-    numbers: RecordMeta,
+    meta: RecordMeta,
     key: &[u8],
     value: &[u8],
 ) -> u64 {
     let mut digest = Digest::new();
-    let tombstone = numbers.version == 0;
+    let tombstone = meta.version == 0;
     digest.word(main as u64);
     digest.word(u64::from(sub) << 1 | u64::from(tombstone));
-    digest.word(numbers.create_revision as u64);
-    digest.word(numbers.version as u64);
-    digest.word(numbers.lease as u64);
+    digest.word(meta.create_revision as u64);
+    digest.word(meta.version as u64);
+    digest.word(meta.lease as u64);
     digest.bytes(key);
     digest.bytes(value);
     digest.finish()
@@ -29,13 +29,13 @@ pub(super) struct Digest(u64);
 
 impl Digest {
     pub(super) fn new() -> Digest {
-        Digest(SPREAD)
+        Digest(GOLDEN_GAMMA)
     }
 
     pub(super) fn word(&mut self, word: u64) {
         // Use both halves of the product, so that every input bit reaches every output bit in two
         // rounds.
-        let product = u128::from(self.0 ^ word) * u128::from(SPREAD | 1);
+        let product = u128::from(self.0 ^ word) * u128::from(GOLDEN_GAMMA | 1);
         self.0 = (product as u64) ^ ((product >> 64) as u64).rotate_left(32) ^ word.swap_bytes();
     }
 
@@ -55,8 +55,8 @@ impl Digest {
     }
 
     pub(super) fn finish(mut self) -> u64 {
-        self.word(SPREAD);
-        self.word(SPREAD.rotate_left(17));
+        self.word(GOLDEN_GAMMA);
+        self.word(GOLDEN_GAMMA.rotate_left(17));
         self.0
     }
 }

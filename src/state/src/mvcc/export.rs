@@ -54,7 +54,7 @@ impl Export {
         mut each: impl FnMut(RecordRef),
     ) {
         self.step(store, max_records, |record| {
-            let RecordMeta { create_revision, version, lease } = store.log.numbers(record);
+            let RecordMeta { create_revision, version, lease } = store.log.meta(record);
             each(RecordRef {
                 revision: record.revision(),
                 tombstone: record.tombstone(),
@@ -84,14 +84,14 @@ impl Store {
         // A write that is under way has records of the next revision.
         let written =
             self.log.from(from.main, sub).take_while(|record| record.main <= self.revision);
-        let alive = written.filter(|record| self.survives(record));
+        let alive = written.filter(|record| self.survives_compaction(record));
         alive.map(|record| copy_record(self, record))
     }
 
     /// Iterates over the live keys that have a lease ID, with that ID. This visits every record.
     pub(crate) fn leased_keys(&self) -> impl Iterator<Item = (Bytes, i64)> + '_ {
         self.log.from(0, 0).filter_map(|record| {
-            let lease = self.log.numbers(record).lease;
+            let lease = self.log.meta(record).lease;
             if lease == 0 || !self.is_newest_at(record, self.revision) {
                 return None;
             }
@@ -101,7 +101,7 @@ impl Store {
 }
 
 fn copy_record(store: &Store, record: &Version) -> Record {
-    let RecordMeta { create_revision, version, lease } = store.log.numbers(record);
+    let RecordMeta { create_revision, version, lease } = store.log.meta(record);
     Record {
         revision: record.revision(),
         tombstone: record.tombstone(),

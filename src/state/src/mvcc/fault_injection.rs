@@ -29,7 +29,7 @@ pub fn flip_bit(store: &mut Store, from: i64, nth: usize) -> Option<Revision> {
 pub fn find_corrupt_on_disk(store: &Store) -> Option<Revision> {
     for record in store.log.from(0, 0) {
         if let Value::Cold(location) = &record.value
-            && store.survives(record)
+            && store.survives_compaction(record)
             && let Some(cold) = &store.cold
             && let Ok(value) = cold.read(*location)
             && store.digest(record, &value) != record.digest
@@ -43,7 +43,7 @@ pub fn find_corrupt_on_disk(store: &Store) -> Option<Revision> {
 /// The records from revision `from` on that are not compacted and have a value in memory.
 fn resident_records(store: &Store, from: i64) -> impl Iterator<Item = &Version> {
     store.log.from(from, 0).filter(|record| match &record.value {
-        Value::Resident(value) => !value.is_empty() && store.survives(record),
+        Value::Resident(value) => !value.is_empty() && store.survives_compaction(record),
         Value::Cold(_) => false,
     })
 }

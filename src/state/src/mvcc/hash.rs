@@ -135,13 +135,13 @@ fn append_record(store: &Store, crc: u32, record: &Version, buffer: &mut Vec<u8>
     }
 
     // The fields of the `KeyValue` that come before the bytes of the value.
-    let numbers = store.log.numbers(record);
+    let meta = store.log.meta(record);
     encode_length(KEY_FIELD, key.len(), buffer);
     buffer.extend_from_slice(key);
     if !record.tombstone() {
-        encode_number(CREATE_REVISION_FIELD, numbers.create_revision, buffer);
+        encode_number(CREATE_REVISION_FIELD, meta.create_revision, buffer);
         encode_number(MOD_REVISION_FIELD, record.main, buffer);
-        encode_number(VERSION_FIELD, numbers.version, buffer);
+        encode_number(VERSION_FIELD, meta.version, buffer);
     }
     encode_length(VALUE_FIELD, record.value.len(), buffer);
     let crc = crc32c::crc32c_append(crc, buffer);
@@ -153,7 +153,7 @@ fn append_record(store: &Store, crc: u32, record: &Version, buffer: &mut Vec<u8>
     };
 
     buffer.clear();
-    encode_number(LEASE_FIELD, numbers.lease, buffer);
+    encode_number(LEASE_FIELD, meta.lease, buffer);
     crc32c::crc32c_append(crc, buffer)
 }
 

@@ -44,7 +44,7 @@ impl CompactionHashes {
         self.kept.iter().find(|kept| kept.hash_revision == revision).copied()
     }
 
-    pub(super) fn keep(&mut self, result: HashResult) {
+    pub(super) fn insert(&mut self, result: HashResult) {
         self.kept.push_back(result);
         if self.kept.len() > KEPT_HASHES {
             self.kept.pop_front();

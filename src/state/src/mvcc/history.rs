@@ -23,7 +23,9 @@ impl Store {
         let mut bytes = 0_usize;
 
         let finished = self.log.from(from, 0).take_while(|record| record.main <= self.revision);
-        for (count, record) in finished.filter(|record| self.survives(record)).enumerate() {
+        for (count, record) in
+            finished.filter(|record| self.survives_compaction(record)).enumerate()
+        {
             let is_new_revision =
                 chunk.revisions.last().is_none_or(|(main, _)| *main != record.main);
             if is_new_revision && count > 0 && (count >= max_records || bytes >= max_bytes) {

@@ -57,7 +57,7 @@ impl Store {
             let mut live = BTreeSet::new();
             for id in self.keys.ids().filter(|id| queue.range.contains(self.keys.key(*id))) {
                 if let Some(record) = self.visible_at(id, Point::after(self.revision)) {
-                    live.insert((self.log.numbers(record).create_revision, id));
+                    live.insert((self.log.meta(record).create_revision, id));
                 }
             }
             assert_eq!(queue.keys, live, "queue mismatch for {:?}", queue.range);
@@ -68,6 +68,6 @@ impl Store {
     fn lease_of(&self, key: &[u8]) -> Option<i64> {
         let id = self.index.get(&self.keys, key)?;
         let record = self.visible_at(id, Point::after(self.revision))?;
-        Some(self.log.numbers(record).lease)
+        Some(self.log.meta(record).lease)
     }
 }

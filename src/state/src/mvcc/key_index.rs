@@ -19,7 +19,7 @@ pub(super) type KeyId = u32;
 
 /// One revision of a key, in 16 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Mark {
+pub(super) struct KeyRevision {
     pub(super) main: i64,
     pub(super) sub: u32,
     pub(super) tombstone: bool,
@@ -28,10 +28,10 @@ pub(super) struct Mark {
 /// A key's revisions other than the newest. A single older revision is stored inline, because most
 /// keys are written only once or twice between compactions.
 #[derive(Debug)]
-enum Older {
-    One(Mark),
+enum OlderRevisions {
+    One(KeyRevision),
     #[expect(clippy::box_collection, reason = "without the box, `One` takes twice the memory")]
-    Many(Box<VecDeque<Mark>>),
+    Many(Box<VecDeque<KeyRevision>>),
 }
 
 /// Keys up to this length are copied into responses and events. Longer ones are shared.
@@ -51,38 +51,38 @@ enum Key {
 #[derive(Debug)]
 pub(super) struct KeyEntry {
     key: Key,
-    newest: Mark,
-    older: Option<Box<Older>>,
+    newest: KeyRevision,
+    older: Option<Box<OlderRevisions>>,
 }
 
 const _: () = assert!(size_of::<KeyEntry>() == 40);
 
 impl KeyEntry {
-    pub(super) fn newest(&self) -> Mark {
+    pub(super) fn newest(&self) -> KeyRevision {
         self.newest
     }
 
     /// The newest revision of the key that is not after the transaction `main`.
-    pub(super) fn at(&self, main: i64) -> Option<Mark> {
-        self.newest_where(|mark| mark.main <= main)
+    pub(super) fn at(&self, main: i64) -> Option<KeyRevision> {
+        self.newest_where(|revision| revision.main <= main)
     }
 
     /// The revision before the one at (main, sub).
-    pub(super) fn before(&self, main: i64, sub: u32) -> Option<Mark> {
-        self.newest_where(|mark| (mark.main, mark.sub) < (main, sub))
+    pub(super) fn before(&self, main: i64, sub: u32) -> Option<KeyRevision> {
+        self.newest_where(|revision| (revision.main, revision.sub) < (main, sub))
     }
 
-    /// The newest revision that satisfies `early`. For the binary search, `early` must be true up
-    /// to some revision and false after it.
-    fn newest_where(&self, early: impl Fn(&Mark) -> bool) -> Option<Mark> {
-        if early(&self.newest) {
+    /// The newest revision that satisfies `is_early_enough`. For the binary search,
+    /// `is_early_enough` must be true up to some revision and false after it.
+    fn newest_where(&self, is_early_enough: impl Fn(&KeyRevision) -> bool) -> Option<KeyRevision> {
+        if is_early_enough(&self.newest) {
             return Some(self.newest);
         }
         match self.older.as_deref() {
             None => None,
-            Some(Older::One(mark)) => Some(*mark).filter(early),
-            Some(Older::Many(older)) => {
-                let after = older.partition_point(early);
+            Some(OlderRevisions::One(revision)) => Some(*revision).filter(is_early_enough),
+            Some(OlderRevisions::Many(older)) => {
+                let after = older.partition_point(is_early_enough);
                 after.checked_sub(1).map(|index| older[index])
             }
         }
@@ -92,8 +92,8 @@ impl KeyEntry {
     pub(super) fn revision_count(&self) -> usize {
         match self.older.as_deref() {
             None => 1,
-            Some(Older::One(_)) => 2,
-            Some(Older::Many(older)) => {
+            Some(OlderRevisions::One(_)) => 2,
+            Some(OlderRevisions::Many(older)) => {
                 assert!(older.len() >= 2, "`Many` has only {older:?}");
                 1 + older.len()
             }
@@ -101,28 +101,31 @@ impl KeyEntry {
     }
 
     /// Adds a revision, which must be later than all others.
-    pub(super) fn push(&mut self, mark: Mark) {
+    pub(super) fn push(&mut self, revision: KeyRevision) {
         let newest = self.newest;
         assert!(
-            (newest.main, newest.sub) < (mark.main, mark.sub),
-            "revision {mark:?} of a key is not after {newest:?}"
+            (newest.main, newest.sub) < (revision.main, revision.sub),
+            "revision {revision:?} of a key is not after {newest:?}"
         );
-        self.newest = mark;
+        self.newest = revision;
         match self.older.as_deref_mut() {
-            None => self.older = Some(Box::new(Older::One(newest))),
-            Some(Older::One(first)) => {
-                self.older =
-                    Some(Box::new(Older::Many(Box::new(VecDeque::from([*first, newest])))));
+            None => self.older = Some(Box::new(OlderRevisions::One(newest))),
+            Some(OlderRevisions::One(first)) => {
+                self.older = Some(Box::new(OlderRevisions::Many(Box::new(VecDeque::from([
+                    *first, newest,
+                ])))));
             }
-            Some(Older::Many(older)) => older.push_back(newest),
+            Some(OlderRevisions::Many(older)) => older.push_back(newest),
         }
     }
 
-    pub(super) fn oldest(&self) -> Mark {
+    pub(super) fn oldest(&self) -> KeyRevision {
         match self.older.as_deref() {
             None => self.newest,
-            Some(Older::One(mark)) => *mark,
-            Some(Older::Many(older)) => *older.front().expect("`Many` has at least two items"),
+            Some(OlderRevisions::One(revision)) => *revision,
+            Some(OlderRevisions::Many(older)) => {
+                *older.front().expect("`Many` has at least two items")
+            }
         }
     }
 
@@ -130,11 +133,11 @@ impl KeyEntry {
     pub(super) fn pop_oldest(&mut self) -> bool {
         match self.older.as_deref_mut() {
             None => return false,
-            Some(Older::One(_)) => self.older = None,
-            Some(Older::Many(older)) => {
+            Some(OlderRevisions::One(_)) => self.older = None,
+            Some(OlderRevisions::Many(older)) => {
                 older.pop_front();
                 if older.len() == 1 {
-                    self.older = Some(Box::new(Older::One(older[0])));
+                    self.older = Some(Box::new(OlderRevisions::One(older[0])));
                 } else if older.capacity() > 64 && older.len() * 4 < older.capacity() {
                     // A large list is less than a quarter full, so free its spare memory.
                     older.shrink_to_fit();
@@ -144,7 +147,7 @@ impl KeyEntry {
         true
     }
 
-    /// Frees the entry's heap memory. The entry itself stays in its piece until the ID is reused.
+    /// Frees the entry's heap memory. The entry itself stays in its chunk until the ID is reused.
     fn clear(&mut self) {
         self.key = Key::Short(Box::default());
         self.older = None;
@@ -152,24 +155,24 @@ impl KeyEntry {
 }
 
 /// The number of keys in each allocation of `Keys`.
-const PIECE_KEYS: Threshold = Threshold::new("key-index/piece-keys", 1024, 2);
+const CHUNK_KEYS: Threshold = Threshold::new("key-index/piece-keys", 1024, 2);
 
-/// The entries of `PIECE_KEYS` consecutive ids. A piece without keys holds no memory.
+/// The entries of `CHUNK_KEYS` consecutive ids. A chunk without keys holds no memory.
 #[derive(Default, Debug)]
-struct Piece {
+struct Chunk {
     entries: Vec<KeyEntry>,
     /// The ids of the entries whose keys were removed.
     free: Vec<KeyId>,
 }
 
-/// All keys that have a record, by id. The table grows in fixed-size chunks (`pieces`), so that no
+/// All keys that have a record, by id. The table grows in fixed-size chunks, so that no
 /// write has to wait while a large table is reallocated.
 #[derive(Default, Debug)]
 pub(super) struct Keys {
-    pieces: Vec<Piece>,
+    chunks: Vec<Chunk>,
     /// The chunks that have free entries. New keys go into the first of them, so that later chunks
     /// can become empty and be freed.
-    with_space: BTreeSet<usize>,
+    non_full_chunks: BTreeSet<usize>,
     len: usize,
     name_bytes: usize,
 }
@@ -185,7 +188,7 @@ impl Keys {
     }
 
     /// Adds a key with its first revision, and returns its id. Ids of removed keys are reused.
-    pub(super) fn add(&mut self, key: &[u8], newest: Mark) -> KeyId {
+    pub(super) fn add(&mut self, key: &[u8], newest: KeyRevision) -> KeyId {
         self.len += 1;
         self.name_bytes += key.len();
 
@@ -196,61 +199,61 @@ impl Keys {
         };
         let entry = KeyEntry { key, newest, older: None };
 
-        if self.with_space.is_empty() {
-            self.with_space.insert(self.pieces.len());
-            self.pieces.push(Piece::default());
+        if self.non_full_chunks.is_empty() {
+            self.non_full_chunks.insert(self.chunks.len());
+            self.chunks.push(Chunk::default());
         }
-        let number = *self.with_space.first().expect("a piece has space");
-        let Piece { entries, free } = &mut self.pieces[number];
+        let number = *self.non_full_chunks.first().expect("a piece has space");
+        let Chunk { entries, free } = &mut self.chunks[number];
 
         let id = if let Some(id) = free.pop() {
-            entries[id as usize % PIECE_KEYS.get()] = entry;
+            entries[id as usize % CHUNK_KEYS.get()] = entry;
             id
         } else {
-            let id = number * PIECE_KEYS.get() + entries.len();
-            entries.reserve_exact(PIECE_KEYS.get() - entries.len());
+            let id = number * CHUNK_KEYS.get() + entries.len();
+            entries.reserve_exact(CHUNK_KEYS.get() - entries.len());
             entries.push(entry);
             KeyId::try_from(id).expect("key count fits in u32")
         };
 
-        if free.is_empty() && entries.len() == PIECE_KEYS.get() {
-            self.with_space.remove(&number);
+        if free.is_empty() && entries.len() == CHUNK_KEYS.get() {
+            self.non_full_chunks.remove(&number);
         }
         id
     }
 
-    /// Removes a key and frees its ID for reuse. A piece is freed with its last key.
+    /// Removes a key and frees its ID for reuse. A chunk is freed with its last key.
     pub(super) fn remove(&mut self, id: KeyId) {
         self.len -= 1;
         self.name_bytes -= self.key(id).len();
         self.entry_mut(id).clear();
 
-        let number = id as usize / PIECE_KEYS.get();
-        let piece = &mut self.pieces[number];
-        if piece.free.is_empty() {
-            self.with_space.insert(number);
+        let number = id as usize / CHUNK_KEYS.get();
+        let chunk = &mut self.chunks[number];
+        if chunk.free.is_empty() {
+            self.non_full_chunks.insert(number);
         }
-        piece.free.push(id);
-        if piece.free.len() == piece.entries.len() {
-            *piece = Piece::default();
+        chunk.free.push(id);
+        if chunk.free.len() == chunk.entries.len() {
+            *chunk = Chunk::default();
         }
     }
 
     /// The ids of all keys, in ascending order.
     pub(super) fn ids(&self) -> impl Iterator<Item = KeyId> {
-        self.pieces.iter().enumerate().flat_map(|(number, piece)| {
-            let free = BTreeSet::from_iter(&piece.free);
-            let first = (number * PIECE_KEYS.get()) as KeyId;
-            (first..).take(piece.entries.len()).filter(move |id| !free.contains(id))
+        self.chunks.iter().enumerate().flat_map(|(number, chunk)| {
+            let free = BTreeSet::from_iter(&chunk.free);
+            let first = (number * CHUNK_KEYS.get()) as KeyId;
+            (first..).take(chunk.entries.len()).filter(move |id| !free.contains(id))
         })
     }
 
     pub(super) fn entry(&self, id: KeyId) -> &KeyEntry {
-        &self.pieces[id as usize / PIECE_KEYS.get()].entries[id as usize % PIECE_KEYS.get()]
+        &self.chunks[id as usize / CHUNK_KEYS.get()].entries[id as usize % CHUNK_KEYS.get()]
     }
 
     pub(super) fn entry_mut(&mut self, id: KeyId) -> &mut KeyEntry {
-        &mut self.pieces[id as usize / PIECE_KEYS.get()].entries[id as usize % PIECE_KEYS.get()]
+        &mut self.chunks[id as usize / CHUNK_KEYS.get()].entries[id as usize % CHUNK_KEYS.get()]
     }
 
     pub(super) fn key(&self, id: KeyId) -> &[u8] {
@@ -280,7 +283,7 @@ mod tests {
             [(SHORT_KEY_BYTES.get(), false), (SHORT_KEY_BYTES.get() + 1, true)]
         {
             let key = vec![7; length];
-            let id = keys.add(&key, Mark { main: 2, sub: 0, tombstone: false });
+            let id = keys.add(&key, KeyRevision { main: 2, sub: 0, tombstone: false });
             assert_eq!((keys.key(id), &*keys.bytes(id)), (&*key, &*key));
             assert_eq!(keys.bytes(id).as_ptr() == keys.key(id).as_ptr(), is_shared);
         }
@@ -288,15 +291,16 @@ mod tests {
 
     #[test]
     fn removing_a_burst_of_keys_frees_their_entries() {
-        let mark = Mark { main: 2, sub: 0, tombstone: false };
+        let revision = KeyRevision { main: 2, sub: 0, tombstone: false };
         let mut keys = Keys::default();
-        let burst: Vec<_> = (0..10 * PIECE_KEYS.get()).map(|_| keys.add(b"old", mark)).collect();
+        let burst: Vec<_> =
+            (0..10 * CHUNK_KEYS.get()).map(|_| keys.add(b"old", revision)).collect();
         burst[1..].iter().for_each(|id| keys.remove(*id));
-        let new = keys.add(b"new", mark);
+        let new = keys.add(b"new", revision);
 
-        // Only the first piece still holds memory, and the new key went into it.
-        let capacity: usize = keys.pieces.iter().map(|piece| piece.entries.capacity()).sum();
-        assert_eq!(capacity, PIECE_KEYS.get());
+        // Only the first chunk still holds memory, and the new key went into it.
+        let capacity: usize = keys.chunks.iter().map(|chunk| chunk.entries.capacity()).sum();
+        assert_eq!(capacity, CHUNK_KEYS.get());
         assert!(keys.ids().eq([burst[0], new]));
     }
 }

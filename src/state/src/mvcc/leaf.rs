@@ -85,9 +85,9 @@ impl Leaf {
     /// The position of `key`, or the position where it would be inserted.
     pub(super) fn search(&self, keys: &Keys, key: &[u8]) -> Result<usize, usize> {
         let heads = &self.heads[..self.len];
-        let wanted = head(key, self.prefix);
-        let first = heads.partition_point(|&head| head < wanted);
-        let equal = heads[first..].iter().take_while(|&&head| head == wanted).count();
+        let key_head = head(key, self.prefix);
+        let first = heads.partition_point(|&head| head < key_head);
+        let equal = heads[first..].iter().take_while(|&&head| head == key_head).count();
 
         // If the key is here, it has this head. Keys with the same head are compared in full.
         let mut slot = first;

@@ -16,8 +16,8 @@ use std::collections::VecDeque;
 /// Limit for the records in one segment. (Small in tests, so that there are several.)
 const SEGMENT_RECORDS_MAX: Threshold =
     Threshold::new("log/segment-records-max", if cfg!(test) { 5 } else { 512 }, 5);
-/// A segment is rebuilt once `1 / REMOVED_PART` of its records are removed.
-const REMOVED_PART: usize = 4;
+/// A segment is rebuilt once `1 / REMOVED_DIVISOR` of its records are removed.
+const REMOVED_DIVISOR: usize = 4;
 /// The key id that marks a removed record until `Segment::rebuild` frees it.
 const REMOVED: KeyId = KeyId::MAX;
 
@@ -25,8 +25,8 @@ const REMOVED: KeyId = KeyId::MAX;
 #[derive(Debug)]
 pub(super) struct Version {
     pub(super) main: i64,
-    /// The create revision, the version and the lease. `RevisionLog::numbers` unpacks them.
-    numbers: Packed,
+    /// The create revision, the version and the lease. `RevisionLog::meta` unpacks them.
+    meta: Packed,
     /// This record's contribution to the state hash. It is cached because the value may no longer
     /// be in memory when the record is compacted.
     pub(super) digest: u64,
@@ -40,11 +40,11 @@ const _: () = assert!(size_of::<Version>() == 64);
 impl Version {
     /// A record without its `RecordMeta`, which `RevisionLog::push` fills in.
     pub(super) fn new((main, sub): (i64, u32), key: KeyId, value: Value, digest: u64) -> Version {
-        Version { main, numbers: Packed::TOMBSTONE, digest, value, sub, key }
+        Version { main, meta: Packed::TOMBSTONE, digest, value, sub, key }
     }
 
     pub(super) fn tombstone(&self) -> bool {
-        self.numbers == Packed::TOMBSTONE
+        self.meta == Packed::TOMBSTONE
     }
 
     pub(super) fn revision(&self) -> Revision {
@@ -71,12 +71,12 @@ struct Segment {
     removed: usize,
     records: Vec<Version>,
     /// The create revision, version and lease of each record for which they do not fit in `Packed`.
-    listed: Vec<RecordMeta>,
+    overflow: Vec<RecordMeta>,
 }
 
 impl Segment {
-    fn push(&mut self, mut record: Version, numbers: RecordMeta) {
-        record.numbers = Packed::new(record.main, numbers, &mut self.listed);
+    fn push(&mut self, mut record: Version, meta: RecordMeta) {
+        record.meta = Packed::new(record.main, meta, &mut self.overflow);
         self.records.push(record);
     }
 
@@ -91,10 +91,10 @@ impl Segment {
         let records = Vec::with_capacity(self.len() + next.len());
         let empty = Segment { first: self.first, records, ..Segment::default() };
 
-        for Segment { records, listed, .. } in [std::mem::replace(self, empty), next] {
+        for Segment { records, overflow, .. } in [std::mem::replace(self, empty), next] {
             for record in records.into_iter().filter(|record| !record.is_removed()) {
-                let numbers = record.numbers.unpack(record.main, || &listed);
-                self.push(record, numbers);
+                let meta = record.meta.unpack(record.main, || &overflow);
+                self.push(record, meta);
             }
         }
     }
@@ -127,7 +127,7 @@ impl RevisionLog {
 
     /// Appends a record, which must be newer than all others. Starts a new segment if the last one
     /// is full.
-    pub(super) fn push(&mut self, record: Version, numbers: RecordMeta) {
+    pub(super) fn push(&mut self, record: Version, meta: RecordMeta) {
         let first = record.order();
         self.len += 1;
         self.work.add(1);
@@ -139,22 +139,22 @@ impl RevisionLog {
             if space > 0 {
                 // After a rebuild, doubling the capacity could exceed the segment size.
                 last.records.reserve_exact(space);
-                last.push(record, numbers);
+                last.push(record, meta);
                 return;
             }
         }
 
         let records = Vec::with_capacity(SEGMENT_RECORDS_MAX.get());
         let mut segment = Segment { first, records, ..Segment::default() };
-        segment.push(record, numbers);
+        segment.push(record, meta);
         self.segments.push_back(segment);
     }
 
     /// The create revision, the version and the lease of a record in this log.
-    pub(super) fn numbers(&self, record: &Version) -> RecordMeta {
-        record.numbers.unpack(record.main, || {
+    pub(super) fn meta(&self, record: &Version) -> RecordMeta {
+        record.meta.unpack(record.main, || {
             let index = self.segment_uncounted(record.main, record.sub);
-            &self.segments[index.expect("segment should exist")].listed
+            &self.segments[index.expect("segment should exist")].overflow
         })
     }
 
@@ -208,7 +208,7 @@ impl RevisionLog {
         segment.removed += 1;
         self.len -= 1;
 
-        if segment.removed * REMOVED_PART >= segment.records.len() {
+        if segment.removed * REMOVED_DIVISOR >= segment.records.len() {
             self.shrink(index);
         }
     }
@@ -216,7 +216,7 @@ impl RevisionLog {
     /// Frees the removed records of a segment, and merges it with a neighbor if both fit into one.
     fn shrink(&mut self, index: usize) {
         // Leave some space, or alternating pushes and removals would merge every time.
-        let merged_max = SEGMENT_RECORDS_MAX.get() - SEGMENT_RECORDS_MAX.get() / REMOVED_PART;
+        let merged_max = SEGMENT_RECORDS_MAX.get() - SEGMENT_RECORDS_MAX.get() / REMOVED_DIVISOR;
         let len = self.segments[index].len();
         let fits = |neighbor: &Segment| len + neighbor.len() <= merged_max;
 
@@ -270,10 +270,10 @@ mod tests {
 
     #[test]
     fn sparse_segments_are_merged_after_record_removal() {
-        let numbers = |main| RecordMeta { create_revision: main, version: 1, lease: main };
+        let meta = |main| RecordMeta { create_revision: main, version: 1, lease: main };
         let mut log = RevisionLog::default();
         for main in 1..=30_000 {
-            log.push(Version::new((main, 0), 0, Value::Resident(Bytes::new()), 0), numbers(main));
+            log.push(Version::new((main, 0), 0, Value::Resident(Bytes::new()), 0), meta(main));
         }
 
         // Keep only every 300th record.
@@ -282,8 +282,8 @@ mod tests {
         }
 
         assert_eq!(log.from(0, 0).count(), 100);
-        // The records have leases, so their metadata is in `listed`, which merges must preserve.
-        assert!(log.from(0, 0).all(|record| log.numbers(record) == numbers(record.main)));
+        // The records have leases, so their metadata is in `overflow`, which merges must preserve.
+        assert!(log.from(0, 0).all(|record| log.meta(record) == meta(record.main)));
         // Without merging, each of the 100 records would occupy a segment of its own.
         assert!(log.segments.len() <= 3 * 100 / SEGMENT_RECORDS_MAX.get());
     }

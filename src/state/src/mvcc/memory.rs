@@ -55,7 +55,7 @@ impl Store {
 
     /// A lower bound on the memory that the next compaction will free. It counts the keys deleted
     /// exactly at the compact revision, whose tombstones are still retained.
-    pub fn lingering_bytes(&self) -> usize {
+    pub fn retained_tombstone_memory_bytes(&self) -> usize {
         usize::try_from(self.totals.retained_tombstone_bytes()).unwrap_or(usize::MAX)
     }
 
@@ -74,7 +74,7 @@ impl Store {
     /// The size of the present version of a key. The value is not read.
     pub fn size_of_key(&self, key: &[u8]) -> ResponseSize {
         let id = self.index.get(&self.keys, key);
-        match id.and_then(|id| self.visible_at(id, self.present())) {
+        match id.and_then(|id| self.visible_at(id, self.committed_point())) {
             Some(record) => {
                 ResponseSize { keys: 1, bytes: key.len() + record.value.len() + ENCODING_BYTES }
             }

@@ -91,7 +91,7 @@ pub use change::{Change, HistoryChunk, RangeResult};
 pub use export::Export;
 pub use hash_cursor::{HashCursor, HashResult};
 pub use memory::ResponseSize;
-pub use range::{Creations, RangeCursor};
+pub use range::{CreationOrder, RangeCursor};
 pub use recheck::Recheck;
 pub use record::{ColdValues, Location, Record, RecordRef, Swept, Value};
 pub use response::{Operations, PendingResponse};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-const EXPECTATION: &str = "lock poisoned";
+const POISONED: &str = "lock poisoned";
 
 /// The revisions that are being read, each with the number of its readers.
 #[derive(Clone, Debug, Default)]
@@ -14,13 +14,13 @@ impl Pins {
     /// Prevents the records visible at `revision` from being removed until the returned pin is
     /// dropped.
     pub(super) fn pin(&self, revision: i64) -> Pin {
-        *self.0.lock().expect(EXPECTATION).entry(revision).or_default() += 1;
+        *self.0.lock().expect(POISONED).entry(revision).or_default() += 1;
         Pin { pins: self.clone(), revision }
     }
 
     /// The earliest revision that is being read.
     pub(super) fn oldest(&self) -> Option<i64> {
-        self.0.lock().expect(EXPECTATION).first_key_value().map(|(revision, _)| *revision)
+        self.0.lock().expect(POISONED).first_key_value().map(|(revision, _)| *revision)
     }
 
     /// Whether `pin` was created by this store, as opposed to a store that this one has replaced.
@@ -50,7 +50,7 @@ impl Clone for Pin {
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        let mut readers = self.pins.0.lock().expect(EXPECTATION);
+        let mut readers = self.pins.0.lock().expect(POISONED);
         let count = readers.get_mut(&self.revision).expect("a pin is counted until it is dropped");
         *count -= 1;
         if *count == 0 {

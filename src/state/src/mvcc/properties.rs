@@ -308,7 +308,7 @@ impl Harness {
             response.pin(&self.store);
             self.store.compact_step(1);
         }
-        response.take_creations().into_iter().for_each(|found| self.store.keep_queue(found));
+        response.take_creation_orders().into_iter().for_each(|found| self.store.cache_queue(found));
         Ok((self.filled(written.changes.to_vec()), op_result(&response.finish())))
     }
 
@@ -336,8 +336,8 @@ impl Harness {
         }
         let result = RangeResult { kvs, more: cursor.more, count: cursor.count };
         assert_eq!(Ok(result), expected, "in chunks: {request:?}");
-        if let Some(found) = cursor.take_creations() {
-            self.store.keep_queue(found);
+        if let Some(found) = cursor.take_creation_orders() {
+            self.store.cache_queue(found);
         }
     }
 
@@ -363,7 +363,7 @@ impl Harness {
                 let found = self.write(Transaction::deletion(request.clone()), *budget);
                 assert_eq!(found, Ok((changes, expected)));
                 let whole = Transaction::deletion(request.clone());
-                self.lazy.write_whole(whole, &lease_exists).unwrap();
+                self.lazy.write_to_completion(whole, &lease_exists).unwrap();
             }
             Step::DeleteKeys(keys, budget) => {
                 let mut sorted = keys.clone();
@@ -377,13 +377,14 @@ impl Harness {
                     self.write(Transaction::deletion_of(keys.iter().cloned().collect()), *budget);
                 assert_eq!(found.unwrap().0, changes);
                 let whole = Transaction::deletion_of(keys.iter().cloned().collect());
-                self.lazy.write_whole(whole, &lease_exists).unwrap();
+                self.lazy.write_to_completion(whole, &lease_exists).unwrap();
             }
             Step::Txn(request, budget) => {
                 let expected = self.model.txn(request, &lease_exists);
                 let found = self.write(Transaction::new(request.clone()), *budget);
                 assert_eq!(found.map(|(changes, response)| (response, changes)), expected);
-                let _ = self.lazy.write_whole(Transaction::new(request.clone()), &lease_exists);
+                let _ =
+                    self.lazy.write_to_completion(Transaction::new(request.clone()), &lease_exists);
             }
             Step::Range(request, max_keys, max_bytes) => {
                 self.range(request, *max_keys, *max_bytes);

@@ -61,7 +61,7 @@ impl Queues {
 
     /// Adds a queue, which must reflect the current state. Evicts the oldest queues if a limit is
     /// exceeded.
-    pub(super) fn keep(&mut self, queue: Queue) {
+    pub(super) fn insert(&mut self, queue: Queue) {
         if queue.keys.len() > KEYS_MAX.get() || self.find(&queue.range).is_some() {
             return;
         }

@@ -7,7 +7,7 @@ use crate::mvcc::log::Version;
 use crate::mvcc::pins::Pin;
 use crate::mvcc::queue::{End, QUEUE_KEYS_MIN, Queue};
 use crate::mvcc::revision::{KeyRange, Point};
-use crate::mvcc::sort::{Picked, SortKey, Sorter};
+use crate::mvcc::sort::{Candidate, SortKey, Sorter};
 use crate::mvcc::store::Store;
 use bytes::Bytes;
 use detcd_env::Threshold;
@@ -33,7 +33,7 @@ pub struct RangeCursor {
     after: Option<Bytes>,
     phase: Phase,
     /// `count` is known from the index, without visiting every key.
-    counted: bool,
+    has_exact_count: bool,
     /// The create revision of each visited key. Collected only if the store may cache the range's
     /// creation order.
     queue: Option<Vec<(i64, KeyId)>>,
@@ -50,9 +50,9 @@ pub struct RangeCursor {
 }
 
 /// The keys of a range in the order of their creation, as a cursor found them; see
-/// `Store::keep_queue`.
+/// `Store::cache_queue`.
 #[derive(Debug)]
-pub struct Creations {
+pub struct CreationOrder {
     range: KeyRange,
     point: Point,
     pin: Pin,
@@ -72,7 +72,7 @@ impl RangeCursor {
     }
 
     /// The keys in the order of their creation, once all of them have been visited.
-    pub fn take_creations(&mut self) -> Option<Creations> {
+    pub fn take_creation_orders(&mut self) -> Option<CreationOrder> {
         let keys = self.queue.take()?;
         if !matches!(self.phase, Phase::Emit(_) | Phase::Done) {
             return None;
@@ -80,7 +80,7 @@ impl RangeCursor {
 
         let pin = self.pin.clone()?;
         let keys = BTreeSet::from_iter(keys);
-        Some(Creations { range: self.range.clone(), point: self.point, pin, keys })
+        Some(CreationOrder { range: self.range.clone(), point: self.point, pin, keys })
     }
 }
 
@@ -101,7 +101,7 @@ enum Phase {
     /// Visits all keys and keeps those that belong to the response.
     Gather(Sorter),
     /// Returns the keys that were kept.
-    Emit(std::vec::IntoIter<Picked>),
+    Emit(std::vec::IntoIter<Candidate>),
     /// Visits the keys after the limit, to count them.
     Count,
     Done,
@@ -114,7 +114,7 @@ const COUNTED_CHANGES_MAX: Threshold =
     Threshold::new("range/counted-changes-max", if cfg!(test) { 4 } else { 8192 }, 4);
 
 /// The maximum bytes of values that a sort by value reads, or fetches from disk, at a time.
-const ASKED_BYTES_MAX: Threshold = Threshold::new("range/asked-bytes-max", 1 << 20, 16);
+const PREFETCH_BYTES_MAX: Threshold = Threshold::new("range/asked-bytes-max", 1 << 20, 16);
 
 /// Rejects an unknown sort target, which crashes etcd. An unknown sort order falls back to key
 /// order, as in etcd.
@@ -142,7 +142,7 @@ fn order(request: &RangeRequest) -> Order {
 
 /// Whether a record passes the request's revision filters. A value of 0 disables a filter.
 fn passes_filters(store: &Store, request: &RangeRequest, record: &Version) -> bool {
-    let created = store.log.numbers(record).create_revision;
+    let created = store.log.meta(record).create_revision;
     let modified = record.main;
     (request.max_mod_revision == 0 || modified <= request.max_mod_revision)
         && (request.min_mod_revision == 0 || modified >= request.min_mod_revision)
@@ -159,8 +159,8 @@ fn sorted_keys_max(request: &RangeRequest) -> u64 {
         || request.max_mod_revision != 0
         || request.min_create_revision != 0
         || request.max_create_revision != 0;
-    let cut = unordered && !filtered && request.limit > 0;
-    if cut { request.limit.unsigned_abs().saturating_add(1) } else { u64::MAX }
+    let truncates_before_sort = unordered && !filtered && request.limit > 0;
+    if truncates_before_sort { request.limit.unsigned_abs().saturating_add(1) } else { u64::MAX }
 }
 
 /// Recognizes a request for only the first or the last created key of a range, which a `Queue` can
@@ -183,7 +183,7 @@ fn queue_end(request: &RangeRequest, order: Order) -> Option<End> {
 
 /// What `RangeCursor::advance` does after it has passed a key to its visitor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Next {
+enum VisitAction {
     Continue,
     /// Stops after this key.
     Stop,
@@ -196,12 +196,12 @@ enum Next {
 
 impl Store {
     /// The point after everything written so far, including the changes of a transaction under way.
-    pub(super) fn tip(&self) -> Point {
+    pub(super) fn uncommitted_point(&self) -> Point {
         Point { main: self.revision + 1, sub: self.unfinished }
     }
 
     /// The point after the last complete transaction.
-    pub(super) fn present(&self) -> Point {
+    pub(super) fn committed_point(&self) -> Point {
         Point::after(self.revision)
     }
 
@@ -211,7 +211,7 @@ impl Store {
     /// Fails like `open_range`, or with `Unreadable` if a value on disk is not currently available.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResult> {
         if request.range_end.is_empty() {
-            let point = self.point_of(request, self.present())?;
+            let point = self.read_point(request, self.committed_point())?;
             return self.range_one(request, point);
         }
 
@@ -229,8 +229,8 @@ impl Store {
 
     /// Caches a range's creation order, so that its oldest or newest key can be found without a
     /// scan. Replays the changes since the range was read, or caches nothing if there are too many.
-    pub fn keep_queue(&mut self, found: Creations) {
-        let Creations { range, point, pin, mut keys } = found;
+    pub fn cache_queue(&mut self, found: CreationOrder) {
+        let CreationOrder { range, point, pin, mut keys } = found;
         // The key ids are valid only in the store that was read, and the changes since then must
         // be complete and not compacted.
         if !self.pins.owns(&pin) || point.main <= self.compacted || self.unfinished > 0 {
@@ -243,14 +243,14 @@ impl Store {
             }
             if range.contains(self.keys.key(id)) {
                 if let Some(before) = self.visible_at(id, point) {
-                    keys.remove(&(self.log.numbers(before).create_revision, id));
+                    keys.remove(&(self.log.meta(before).create_revision, id));
                 }
-                if let Some(now) = self.visible_at(id, self.tip()) {
-                    keys.insert((self.log.numbers(now).create_revision, id));
+                if let Some(now) = self.visible_at(id, self.uncommitted_point()) {
+                    keys.insert((self.log.meta(now).create_revision, id));
                 }
             }
         }
-        self.queues.keep(Queue { range, keys });
+        self.queues.insert(Queue { range, keys });
     }
 
     /// Reads a range of a single key without a cursor.
@@ -269,7 +269,7 @@ impl Store {
     }
 
     /// Validates a request and returns the point to read at: `latest` if it has no revision.
-    pub(super) fn point_of(&self, request: &RangeRequest, latest: Point) -> Result<Point> {
+    pub(super) fn read_point(&self, request: &RangeRequest, latest: Point) -> Result<Point> {
         check_sort(request)?;
         if request.revision > latest.revision() {
             return Err(Error::FutureRevision);
@@ -300,7 +300,7 @@ impl Store {
     /// Returns `InvalidSortOption` for an unknown sort target, and `Compacted` or `FutureRevision`
     /// if the revision is unavailable.
     pub fn open_range(&self, request: &RangeRequest) -> Result<RangeCursor> {
-        let point = self.point_of(request, self.present())?;
+        let point = self.read_point(request, self.committed_point())?;
         Ok(self.open_range_at(request, point))
     }
 
@@ -313,7 +313,7 @@ impl Store {
         // Locks and elections ask for the first or the last created key. A queue (the range's keys
         // cached in creation order) answers that without a scan. If a large range has no queue yet,
         // this scan collects one.
-        let end = if point == self.tip() { queue_end(request, order) } else { None };
+        let end = if point == self.uncommitted_point() { queue_end(request, order) } else { None };
         let queue = if end.is_some() { self.queues.find(&range) } else { None };
         let collects_queue =
             end.is_some() && queue.is_none() && count >= Some(QUEUE_KEYS_MIN.get() as i64);
@@ -323,8 +323,8 @@ impl Store {
             let (id, has_others) = queue.end(&self.keys, end);
             more = has_others;
             let newest = id.map(|id| self.keys.entry(id).newest());
-            let picked = newest.map(|mark| Picked::alone((mark.main, mark.sub)));
-            Phase::Emit(Vec::from_iter(picked).into_iter())
+            let candidates = newest.map(|mark| Candidate::single((mark.main, mark.sub)));
+            Phase::Emit(Vec::from_iter(candidates).into_iter())
         } else if request.count_only {
             if count.is_some() { Phase::Done } else { Phase::Count }
         } else if let Order::By(_) = order {
@@ -344,7 +344,7 @@ impl Store {
             order,
             after: None,
             phase,
-            counted: count.is_some(),
+            has_exact_count: count.is_some(),
             queue: if collects_queue { Some(Vec::new()) } else { None },
             returned: 0,
             value_bytes: 0,
@@ -362,7 +362,7 @@ impl Store {
         }
         let live = self.index.live_within(&self.keys, range.bounds());
         let mut count = i64::try_from(live).expect("keys fit into memory");
-        if point == self.tip() {
+        if point == self.uncommitted_point() {
             return Some(count);
         }
 
@@ -445,7 +445,7 @@ impl RangeCursor {
         &mut self,
         store: &Store,
         max: usize,
-        visitor: &mut dyn FnMut(&mut RangeCursor, &Version) -> Next,
+        visitor: &mut dyn FnMut(&mut RangeCursor, &Version) -> VisitAction,
     ) -> bool {
         // Resume after the last key that was visited.
         let after = self.after.take();
@@ -470,14 +470,14 @@ impl RangeCursor {
         let walk = if descending { Walk::Descending } else { Walk::Ascending };
         store.index.visit(&store.keys, (lower, upper), walk, &mut |id| {
             let record = store.visible_at(id, self.point);
-            let next = record.map_or(Next::Continue, |record| visitor(self, record));
-            if next == Next::Retry {
+            let next = record.map_or(VisitAction::Continue, |record| visitor(self, record));
+            if next == VisitAction::Retry {
                 ended = false;
                 return false;
             }
 
             // Once a value is missing, the cursor stays before it. Later keys are only prefetched.
-            if next == Next::Prefetch || prefetched > 0 {
+            if next == VisitAction::Prefetch || prefetched > 0 {
                 ended = false;
                 prefetched += 1;
                 return prefetched < max;
@@ -485,7 +485,7 @@ impl RangeCursor {
 
             visited += 1;
             last = Some(id);
-            if next == Next::Stop || visited >= max {
+            if next == VisitAction::Stop || visited >= max {
                 ended = false;
                 return false;
             }
@@ -521,7 +521,11 @@ impl RangeCursor {
                     Ok(kv) => kv,
                     Err(error) => {
                         failure = Some(error);
-                        return if kvs.is_empty() { Next::Prefetch } else { Next::Retry };
+                        return if kvs.is_empty() {
+                            VisitAction::Prefetch
+                        } else {
+                            VisitAction::Retry
+                        };
                     }
                 };
                 // 32 bytes approximate the encoding of the other fields.
@@ -531,10 +535,14 @@ impl RangeCursor {
                 kvs.push(kv);
             }
 
-            if !cursor.counted {
+            if !cursor.has_exact_count {
                 cursor.count += 1;
             }
-            if is_over_limit || bytes >= max_bytes { Next::Stop } else { Next::Continue }
+            if is_over_limit || bytes >= max_bytes {
+                VisitAction::Stop
+            } else {
+                VisitAction::Continue
+            }
         });
 
         // Return the keys read so far. The next call retries the unreadable value.
@@ -547,7 +555,7 @@ impl RangeCursor {
         if ended || matches!(self.range, KeyRange::One(_)) {
             self.phase = Phase::Done;
         } else if is_over_limit {
-            self.phase = if self.counted { Phase::Done } else { Phase::Count };
+            self.phase = if self.has_exact_count { Phase::Done } else { Phase::Count };
         }
         Ok(kvs)
     }
@@ -560,43 +568,47 @@ impl RangeCursor {
         };
         let Order::By(target) = self.order else { unreachable!("only sorted ranges gather") };
         let offers_max = sorted_keys_max(&self.request);
-        let step_bytes_max = sorter.bytes() + ASKED_BYTES_MAX.get();
+        let step_bytes_max = sorter.bytes() + PREFETCH_BYTES_MAX.get();
 
         let mut failure = None;
         let mut prefetched_bytes = 0;
         let mut has_enough = false;
         let ended = self.advance(store, max_keys, &mut |cursor, record| {
             if failure.is_some() {
-                return prefetch(store, record, &mut prefetched_bytes, ASKED_BYTES_MAX.get());
+                return prefetch(store, record, &mut prefetched_bytes, PREFETCH_BYTES_MAX.get());
             }
 
             let passes = passes_filters(store, &cursor.request, record);
-            if passes && sorter.offered() >= offers_max {
+            if passes && sorter.candidate_count() >= offers_max {
                 // The remaining keys matter only if they must be counted.
-                has_enough = cursor.counted;
+                has_enough = cursor.has_exact_count;
             } else if passes {
                 match sort_key(store, record, target) {
                     Ok(key) => sorter.offer(key, (record.main, record.sub)),
                     Err(error) => {
                         failure = Some(error);
-                        return Next::Prefetch;
+                        return VisitAction::Prefetch;
                     }
                 }
             }
 
-            if !cursor.counted {
+            if !cursor.has_exact_count {
                 cursor.count += 1;
             }
             if let Some(queue) = &mut cursor.queue {
-                queue.push((store.log.numbers(record).create_revision, record.key));
+                queue.push((store.log.meta(record).create_revision, record.key));
             }
-            if has_enough || sorter.bytes() > step_bytes_max { Next::Stop } else { Next::Continue }
+            if has_enough || sorter.bytes() > step_bytes_max {
+                VisitAction::Stop
+            } else {
+                VisitAction::Continue
+            }
         });
 
         if ended || has_enough {
-            let (picked, more) = sorter.finish();
+            let (candidates, more) = sorter.finish();
             self.more = more;
-            self.phase = Phase::Emit(picked.into_iter());
+            self.phase = Phase::Emit(candidates.into_iter());
         } else {
             self.phase = Phase::Gather(sorter);
         }
@@ -613,14 +625,14 @@ impl RangeCursor {
         max_keys: usize,
         max_bytes: usize,
     ) -> Result<Option<Vec<KeyValue>>> {
-        let Phase::Emit(picked) = &mut self.phase else {
+        let Phase::Emit(candidates) = &mut self.phase else {
             unreachable!("the caller matched the phase")
         };
 
         let mut kvs = Vec::new();
         let mut bytes = 0_usize;
         while kvs.len() < max_keys && bytes < max_bytes {
-            let Some(next) = picked.as_slice().first() else {
+            let Some(next) = candidates.as_slice().first() else {
                 self.phase = Phase::Done;
                 return Ok(if kvs.is_empty() { None } else { Some(kvs) });
             };
@@ -630,14 +642,14 @@ impl RangeCursor {
             let kv = match response_kv(store, &self.request, record) {
                 Ok(kv) => kv,
                 Err(error) if kvs.is_empty() => {
-                    prefetch_picked(store, picked.as_slice(), max_keys, max_bytes);
+                    prefetch_candidates(store, candidates.as_slice(), max_keys, max_bytes);
                     return Err(error);
                 }
                 // Return the keys read so far. The next call retries this value.
                 Err(_) => break,
             };
 
-            picked.next();
+            candidates.next();
             self.value_bytes += record.value.len();
             // 32 bytes approximate the encoding of the other fields.
             bytes = bytes.saturating_add(kv.key.len() + kv.value.len() + 32);
@@ -650,7 +662,7 @@ impl RangeCursor {
     fn count(&mut self, store: &Store, max_keys: usize) {
         let ended = self.advance(store, max_keys, &mut |cursor, _| {
             cursor.count += 1;
-            Next::Continue
+            VisitAction::Continue
         });
         if ended {
             self.phase = Phase::Done;
@@ -660,10 +672,10 @@ impl RangeCursor {
 
 /// Tries to read a value and discards the result. A read that fails adds the value to the next
 /// fetch from disk. Adds its length to `bytes`, and stops prefetching at `max_bytes`.
-fn prefetch(store: &Store, record: &Version, bytes: &mut usize, max_bytes: usize) -> Next {
+fn prefetch(store: &Store, record: &Version, bytes: &mut usize, max_bytes: usize) -> VisitAction {
     let _requested = store.value(&record.value);
     *bytes = bytes.saturating_add(record.value.len());
-    if *bytes < max_bytes { Next::Prefetch } else { Next::Retry }
+    if *bytes < max_bytes { VisitAction::Prefetch } else { VisitAction::Retry }
 }
 
 /// Converts a record to a `KeyValue` for the response, omitting the value for a keys-only
@@ -675,20 +687,20 @@ fn response_kv(store: &Store, request: &RangeRequest, record: &Version) -> Resul
 fn sort_key(store: &Store, record: &Version, target: SortTarget) -> Result<SortKey> {
     Ok(match target {
         SortTarget::Key => unreachable!("key order needs no sorting"),
-        SortTarget::Version => SortKey::Number(store.log.numbers(record).version),
-        SortTarget::Create => SortKey::Number(store.log.numbers(record).create_revision),
+        SortTarget::Version => SortKey::Number(store.log.meta(record).version),
+        SortTarget::Create => SortKey::Number(store.log.meta(record).create_revision),
         SortTarget::Mod => SortKey::Number(record.main),
         SortTarget::Value => SortKey::Value(store.value(&record.value)?),
     })
 }
 
 /// Requests the values of the next chunk of sorted keys, so that they are fetched together.
-fn prefetch_picked(store: &Store, picked: &[Picked], max_keys: usize, max_bytes: usize) {
+fn prefetch_candidates(store: &Store, candidates: &[Candidate], max_keys: usize, max_bytes: usize) {
     let mut bytes = 0;
-    for next in picked.iter().take(max_keys) {
+    for next in candidates.iter().take(max_keys) {
         let (main, sub) = next.revision;
         if let Some(record) = store.log.find(main, sub)
-            && prefetch(store, record, &mut bytes, max_bytes) != Next::Prefetch
+            && prefetch(store, record, &mut bytes, max_bytes) != VisitAction::Prefetch
         {
             break;
         }

@@ -47,7 +47,7 @@ impl Recheck {
 /// The difference between a record's digest now and when it was written; 0 if it is intact.
 fn corruption_of(store: &Store, record: &Version) -> u64 {
     match &record.value {
-        Value::Resident(value) if store.survives(record) => {
+        Value::Resident(value) if store.survives_compaction(record) => {
             store.digest(record, value).wrapping_sub(record.digest)
         }
         Value::Resident(_) | Value::Cold(_) => 0,

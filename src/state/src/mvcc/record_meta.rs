@@ -12,7 +12,7 @@ pub(super) struct RecordMeta {
 /// holds an index into an overflow list instead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Packed {
-    /// The revisions since the key was created, or `LISTED`.
+    /// The revisions since the key was created, or `OVERFLOW`.
     age: u32,
     /// The version, or the position in the list.
     number: u32,
@@ -20,29 +20,29 @@ pub(super) struct Packed {
 
 /// A sentinel for `Packed::age`, indicating that `Packed::number` is an index into the overflow
 /// list.
-const LISTED: u32 = u32::MAX;
+const OVERFLOW: u32 = u32::MAX;
 
 impl Packed {
     pub(super) const TOMBSTONE: Packed = Packed { age: 0, number: 0 };
 
     /// Packs the numbers of a record of revision `main`. Adds them to `list` if they do not fit.
-    pub(super) fn new(main: i64, numbers: RecordMeta, list: &mut Vec<RecordMeta>) -> Packed {
+    pub(super) fn new(main: i64, meta: RecordMeta, list: &mut Vec<RecordMeta>) -> Packed {
         // Only a tombstone has version 0.
-        if numbers.version == 0 {
+        if meta.version == 0 {
             return Packed::TOMBSTONE;
         }
 
-        if numbers.lease == 0
-            && let Ok(age) = u32::try_from(main.saturating_sub(numbers.create_revision))
-            && age != LISTED
-            && let Ok(version) = u32::try_from(numbers.version)
+        if meta.lease == 0
+            && let Ok(age) = u32::try_from(main.saturating_sub(meta.create_revision))
+            && age != OVERFLOW
+            && let Ok(version) = u32::try_from(meta.version)
         {
             return Packed { age, number: version };
         }
 
         let number = u32::try_from(list.len()).expect("a list belongs to one segment");
-        list.push(numbers);
-        Packed { age: LISTED, number }
+        list.push(meta);
+        Packed { age: OVERFLOW, number }
     }
 
     /// The inverse of `new`. Calls `list` only if needed.
@@ -53,7 +53,7 @@ impl Packed {
     ) -> RecordMeta {
         match self {
             Packed::TOMBSTONE => RecordMeta::default(),
-            Packed { age: LISTED, number } => list()[number as usize],
+            Packed { age: OVERFLOW, number } => list()[number as usize],
             Packed { age, number } => RecordMeta {
                 create_revision: main - i64::from(age),
                 version: number.into(),
@@ -83,11 +83,11 @@ mod tests {
             (main + 1, 1, 0, true),
             (i64::MIN, i64::MAX, 0, true),
         ] {
-            let numbers = RecordMeta { create_revision, version, lease };
+            let meta = RecordMeta { create_revision, version, lease };
             let before = list.len();
-            let packed = Packed::new(main, numbers, &mut list);
-            assert_eq!(packed.unpack(main, || &list), numbers);
-            assert_eq!(list.len() > before, is_listed, "{numbers:?}");
+            let packed = Packed::new(main, meta, &mut list);
+            assert_eq!(packed.unpack(main, || &list), meta);
+            assert_eq!(list.len() > before, is_listed, "{meta:?}");
         }
     }
 }

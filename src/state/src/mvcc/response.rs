@@ -8,7 +8,7 @@ use crate::mvcc::change::{Change, RangeResult};
 use crate::mvcc::compare::Compares;
 use crate::mvcc::memory::ResponseSize;
 use crate::mvcc::pins::Pin;
-use crate::mvcc::range::{Creations, RangeCursor, requested_point};
+use crate::mvcc::range::{CreationOrder, RangeCursor, requested_point};
 use crate::mvcc::revision::Point;
 use crate::mvcc::store::Store;
 use crate::work::BYTES_PER_KEY;
@@ -87,16 +87,16 @@ struct Frame {
 
 /// A read-only transaction whose compares are not complete.
 #[derive(Debug)]
-struct Undecided {
+struct PendingCompares {
     request: TxnRequest,
     compares: Compares,
     point: Point,
 }
 
-impl Undecided {
+impl PendingCompares {
     /// The parts of the response, after the compares are complete.
     fn parts(self, store: &Store) -> Result<Vec<Part>> {
-        let Undecided { request, compares, point } = self;
+        let PendingCompares { request, compares, point } = self;
         let succeeded = compares.path[0];
         let ops = if succeeded { request.success } else { request.failure };
 
@@ -131,7 +131,7 @@ struct OpenRange {
 pub struct PendingResponse {
     /// The revision of the state after the write, or of the state that was read.
     revision: i64,
-    undecided: Option<Box<Undecided>>,
+    pending_compares: Option<Box<PendingCompares>>,
     /// How many compares were evaluated, and how many ranges were read.
     pub(super) compared: u64,
     ranges_read: u64,
@@ -144,7 +144,7 @@ pub struct PendingResponse {
     /// The previous values read so far, if the current part is a deletion.
     prev_kvs: Vec<KeyValue>,
     pin: Option<Pin>,
-    creations: Vec<Creations>,
+    creation_orders: Vec<CreationOrder>,
     size: ResponseSize,
     /// See `measure_only`.
     is_measuring: bool,
@@ -159,7 +159,7 @@ impl PendingResponse {
     ) -> PendingResponse {
         PendingResponse {
             revision,
-            undecided: None,
+            pending_compares: None,
             compared: 0,
             ranges_read: 0,
             parts: parts.into_iter(),
@@ -168,7 +168,7 @@ impl PendingResponse {
             reading: None,
             prev_kvs: Vec::new(),
             pin: None,
-            creations: Vec::new(),
+            creation_orders: Vec::new(),
             size: ResponseSize::default(),
             is_measuring: false,
             finished: None,
@@ -180,7 +180,7 @@ impl PendingResponse {
     /// # Errors
     /// `InvalidSortOption`, `FutureRevision` or `Compacted`.
     pub fn to_range(store: &Store, request: RangeRequest) -> Result<PendingResponse> {
-        let point = store.point_of(&request, store.present())?;
+        let point = store.read_point(&request, store.committed_point())?;
         let revision = store.revision();
         let parts = vec![Part::Range { revision, request, point }];
         Ok(PendingResponse::new(revision, parts, Arc::default()))
@@ -190,9 +190,12 @@ impl PendingResponse {
     /// point.
     pub fn to_txn(store: &Store, request: TxnRequest) -> PendingResponse {
         let mut response = PendingResponse::new(store.revision(), Vec::new(), Arc::default());
-        let undecided =
-            Undecided { request, compares: Compares::default(), point: store.present() };
-        response.undecided = Some(Box::new(undecided));
+        let pending_compares = PendingCompares {
+            request,
+            compares: Compares::default(),
+            point: store.committed_point(),
+        };
+        response.pending_compares = Some(Box::new(pending_compares));
         response
     }
 
@@ -209,14 +212,14 @@ impl PendingResponse {
         }
 
         // A read-only transaction must first evaluate its compares to know what to read.
-        if let Some(undecided) = &mut self.undecided {
-            let Undecided { request, compares, point } = &mut **undecided;
+        if let Some(pending_compares) = &mut self.pending_compares {
+            let PendingCompares { request, compares, point } = &mut **pending_compares;
             if !compares.evaluate(store, request, *point, budget)? {
                 return Ok(false);
             }
-            let undecided = self.undecided.take().expect("item was just peeked");
-            self.compared = undecided.compares.count;
-            self.parts = undecided.parts(store)?.into_iter();
+            let pending_compares = self.pending_compares.take().expect("item was just peeked");
+            self.compared = pending_compares.compares.count;
+            self.parts = pending_compares.parts(store)?.into_iter();
 
             // The ranges may ask for an older revision than the compares have pinned.
             if self.pin.is_some() {
@@ -257,8 +260,9 @@ impl PendingResponse {
             Part::Begin { .. } | Part::Put { .. } | Part::Delete { .. } => None,
         });
         let written = self.changes.first().map(|change| change.kv.mod_revision - 1);
-        let undecided = self.undecided.as_ref().map(|undecided| undecided.point.main - 1);
-        let oldest = points.chain(written).chain(undecided).min();
+        let pending_compares =
+            self.pending_compares.as_ref().map(|pending_compares| pending_compares.point.main - 1);
+        let oldest = points.chain(written).chain(pending_compares).min();
         self.pin = oldest.map(|revision| store.pins.pin(revision));
     }
 
@@ -274,10 +278,10 @@ impl PendingResponse {
         ResponseSize { bytes: self.size.bytes + unsorted, ..self.size }
     }
 
-    /// Takes the keys that range scans have collected in creation order, for `Store::keep_queue` to
-    /// cache.
-    pub fn take_creations(&mut self) -> Vec<Creations> {
-        std::mem::take(&mut self.creations)
+    /// Takes the keys that range scans have collected in creation order, for `Store::cache_queue`
+    /// to cache.
+    pub fn take_creation_orders(&mut self) -> Vec<CreationOrder> {
+        std::mem::take(&mut self.creation_orders)
     }
 
     /// The operations that have no response yet: all of them before the first call of
@@ -404,7 +408,7 @@ impl PendingResponse {
         let reading = self.reading.get_or_insert_with(|| {
             // Reading at an earlier point has an extra cost, because the key count must be adjusted
             // for later changes.
-            let cost = if *point == store.tip() { 0 } else { OPEN_KEYS.get() };
+            let cost = if *point == store.uncommitted_point() { 0 } else { OPEN_KEYS.get() };
             // Keep at least one key of budget, so that this call makes progress.
             *budget = budget.saturating_sub(cost).max(1);
             Box::new(OpenRange { cursor: store.open_range_at(request, *point), kvs: Vec::new() })
@@ -415,7 +419,7 @@ impl PendingResponse {
             let visited = cursor.visited;
             let unsorted_bytes = cursor.unsorted_bytes();
             let Some(mut chunk) = store.next_chunk(cursor, *budget, CHUNK_BYTES.get())? else {
-                self.creations.extend(cursor.take_creations());
+                self.creation_orders.extend(cursor.take_creation_orders());
                 let kvs = std::mem::take(kvs);
                 let response =
                     RangeResponse { header, kvs, more: cursor.more, count: cursor.count };

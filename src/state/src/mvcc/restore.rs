@@ -4,7 +4,7 @@ use crate::mvcc::digest::of_record;
 use crate::mvcc::hash_cursor::CompactionHashes;
 use crate::mvcc::index::Index;
 use crate::mvcc::index::cursor::Cursor;
-use crate::mvcc::key_index::{KeyId, Mark};
+use crate::mvcc::key_index::{KeyId, KeyRevision};
 use crate::mvcc::key_table::{KeyTable, Search};
 use crate::mvcc::log::Version;
 use crate::mvcc::owned::owned;
@@ -43,10 +43,10 @@ impl BorrowedRecord<'_> {
     /// may do it on another thread.
     pub fn digest(&self) -> u64 {
         let revision = (self.revision.main, narrow_sub(self.revision.sub));
-        of_record(revision, self.numbers(), self.key, self.value)
+        of_record(revision, self.meta(), self.key, self.value)
     }
 
-    fn numbers(&self) -> RecordMeta {
+    fn meta(&self) -> RecordMeta {
         let BorrowedRecord { create_revision, version, lease, .. } = *self;
         if self.tombstone {
             RecordMeta::default()
@@ -127,7 +127,7 @@ impl Restore {
 
         // Add the revision to its key, with the same accounting as for a write.
         let sub = narrow_sub(record.revision.sub);
-        let mark = Mark { main, sub, tombstone: record.tombstone };
+        let mark = KeyRevision { main, sub, tombstone: record.tombstone };
         let id = match self.table.search(&store.keys, record.key) {
             Search::Found { id, .. } => {
                 self.add_revision(id, mark);
@@ -149,7 +149,7 @@ impl Restore {
         } else {
             Value::Resident(owned(record.value))
         };
-        self.store.add_record(Version::new((main, sub), id, value, digest), record.numbers());
+        self.store.add_record(Version::new((main, sub), id, value, digest), record.meta());
     }
 
     /// Applies a compacted tombstone: removes its key, if that was loaded, and stores nothing.
@@ -175,7 +175,7 @@ impl Restore {
         }
 
         // Report the tombstone as swept, although it was never in the log.
-        self.store.swept_out.push(Swept {
+        self.store.swept_records.push(Swept {
             revision,
             superseded_at: revision.main,
             tombstone: Some(owned(key)),
@@ -184,7 +184,7 @@ impl Restore {
     }
 
     /// Removes a compacted record, and takes it out of the store's size and hash.
-    fn drop_record(&mut self, mark: Mark, superseded_at: i64) {
+    fn drop_record(&mut self, mark: KeyRevision, superseded_at: i64) {
         let store = &mut self.store;
         // A tombstone was already counted as garbage when it was added.
         if !mark.tombstone {
@@ -195,7 +195,7 @@ impl Restore {
     }
 
     /// Adds a revision for a key that does not fit in the hash table, using the index instead.
-    fn add_to_index(&mut self, key: &[u8], mark: Mark) -> KeyId {
+    fn add_to_index(&mut self, key: &[u8], mark: KeyRevision) -> KeyId {
         let Store { index, keys, .. } = &mut self.store;
         match index.find_near(&mut self.cursor, keys, key) {
             Ok(id) => {
@@ -214,7 +214,7 @@ impl Restore {
     }
 
     /// Adds a revision to a key that has one already, and accounts for the one that it replaces.
-    fn add_revision(&mut self, id: KeyId, mark: Mark) {
+    fn add_revision(&mut self, id: KeyId, mark: KeyRevision) {
         let store = &mut self.store;
         let newest = store.keys.entry(id).newest();
         // `mark` may be a tombstone too, if the put between the two was compacted away.
@@ -278,7 +278,7 @@ impl Restore {
 
             // `take` has already dropped everything that the sweep would remove.
             store.swept = store.compacted;
-            store.sweep_next = Point { main: store.compacted, sub: 0 };
+            store.sweep_position = Point { main: store.compacted, sub: 0 };
         }
         self.store
     }

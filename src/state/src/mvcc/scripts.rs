@@ -259,7 +259,7 @@ fn execute(store: &mut Store, quiet: &mut bool, out: &mut String, command: &str)
     let name = words.next();
     if name == "txn" {
         let (changed, response) =
-            store.write_whole(Transaction::new(txn(&mut words)), &lease_exists)?;
+            store.write_to_completion(Transaction::new(txn(&mut words)), &lease_exists)?;
         let Response::ResponseTxn(response) = response else { panic!("unexpected {response:?}") };
         show_txn(out, "", &response);
         changes(out, store, *quiet, &changed);
@@ -280,7 +280,7 @@ fn execute(store: &mut Store, quiet: &mut bool, out: &mut String, command: &str)
         }
         "del" => {
             let deletion = Transaction::deletion(delete(&words));
-            let (changed, response) = store.write_whole(deletion, &lease_exists)?;
+            let (changed, response) = store.write_to_completion(deletion, &lease_exists)?;
             let Response::ResponseDeleteRange(response) = response else { panic!("{response:?}") };
             writeln!(out, "deleted {}", response.deleted).unwrap();
             changes(out, store, *quiet, &changed);
@@ -290,7 +290,8 @@ fn execute(store: &mut Store, quiet: &mut bool, out: &mut String, command: &str)
         }
         "revoke" => {
             let keys = words.iter().map(|word| bytes(word)).collect();
-            let (deleted, _) = store.write_whole(Transaction::deletion_of(keys), &lease_exists)?;
+            let (deleted, _) =
+                store.write_to_completion(Transaction::deletion_of(keys), &lease_exists)?;
             changes(out, store, *quiet, &deleted);
         }
         "get" => {

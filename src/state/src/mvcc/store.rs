@@ -4,7 +4,7 @@ use crate::mvcc::change::Change;
 use crate::mvcc::digest::of_record;
 use crate::mvcc::hash_cursor::CompactionHashes;
 use crate::mvcc::index::Index;
-use crate::mvcc::key_index::{KeyId, Keys, Mark};
+use crate::mvcc::key_index::{KeyId, KeyRevision, Keys};
 use crate::mvcc::log::{RevisionLog, Version};
 use crate::mvcc::pins::Pins;
 use crate::mvcc::queue::Queues;
@@ -48,7 +48,7 @@ pub struct Store {
     /// The number of changes made by the in-progress transaction.
     pub(super) unfinished: u32,
     /// Whether the in-progress transaction has attached a key to a lease or detached one.
-    pub(super) concerns_leases: bool,
+    pub(super) changes_lease_keys: bool,
     /// The revisions pinned by readers. The sweep does not remove records that are visible at these
     /// revisions.
     pub(super) pins: Pins,
@@ -56,13 +56,13 @@ pub struct Store {
     /// Physical removal is complete for a compaction at this revision.
     pub(super) swept: i64,
     /// The position at which the sweep continues.
-    pub(super) sweep_next: Point,
+    pub(super) sweep_position: Point,
     pub(super) totals: Totals,
     pub(super) compaction_hashes: CompactionHashes,
     pub(super) cold: Option<SharedColdValues>,
     pub(super) resident_bytes: u64,
     /// Records that were physically removed since the last call of `take_swept`.
-    pub(super) swept_out: Vec<Swept>,
+    pub(super) swept_records: Vec<Swept>,
 }
 
 impl std::fmt::Debug for Store {
@@ -93,16 +93,16 @@ impl Store {
             queues: Queues::default(),
             revision: 1,
             unfinished: 0,
-            concerns_leases: false,
+            changes_lease_keys: false,
             pins: Pins::default(),
             compacted: -1,
             swept: -1,
-            sweep_next: Point { main: 0, sub: 0 },
+            sweep_position: Point { main: 0, sub: 0 },
             totals: Totals::default(),
             compaction_hashes: CompactionHashes::default(),
             cold: None,
             resident_bytes: 0,
-            swept_out: Vec::new(),
+            swept_records: Vec::new(),
         }
     }
 
@@ -228,13 +228,13 @@ impl Store {
     }
 
     /// The record for one revision of a key.
-    pub(super) fn record(&self, mark: Mark) -> &Version {
+    pub(super) fn record(&self, mark: KeyRevision) -> &Version {
         self.log.find(mark.main, mark.sub).expect("every revision of a key has its record")
     }
 
     /// Converts a record to an API `KeyValue`, omitting the value.
     pub(super) fn without_value(&self, record: &Version) -> KeyValue {
-        let RecordMeta { create_revision, version, lease } = self.log.numbers(record);
+        let RecordMeta { create_revision, version, lease } = self.log.meta(record);
         KeyValue {
             key: self.keys.bytes(record.key),
             create_revision,
@@ -288,7 +288,7 @@ impl Store {
         value: Bytes,
         lease: i64,
     ) -> Change {
-        let mark = Mark { main, sub, tombstone: false };
+        let mark = KeyRevision { main, sub, tombstone: false };
         let found = self.index.get(&self.keys, key);
         let mut prev = None;
         let mut prev_is_cold = false;
@@ -307,7 +307,7 @@ impl Store {
                     // The key is live. Its current version becomes garbage.
                     let record = self.record(newest);
                     (prev, prev_is_cold) = self.as_prev(record);
-                    let before = self.log.numbers(record);
+                    let before = self.log.meta(record);
                     create_revision = before.create_revision;
                     version = before.version + 1;
                     let sum = self.sum(record);
@@ -335,11 +335,11 @@ impl Store {
         let deleted = self.record(self.keys.entry(id).newest());
         assert!(!deleted.tombstone(), "a delete at {main}.{sub} of a key that is deleted");
         let (prev, prev_is_cold) = self.as_prev(deleted);
-        let created = self.log.numbers(deleted).create_revision;
+        let created = self.log.meta(deleted).create_revision;
         let sum = self.sum(deleted);
         self.totals.count_garbage(main, sum);
 
-        let mark = Mark { main, sub, tombstone: true };
+        let mark = KeyRevision { main, sub, tombstone: true };
         self.keys.entry_mut(id).push(mark);
         self.index.set_live(&self.keys, id, false);
         self.queues.deleted(self.keys.key(id), created, id);
@@ -351,27 +351,27 @@ impl Store {
     }
 
     /// Adds a new record to the log, and to the store's total size and hash.
-    fn append(&mut self, (main, sub): (i64, u32), id: KeyId, numbers: RecordMeta, value: Bytes) {
-        let digest = of_record((main, sub), numbers, self.keys.key(id), &value);
-        self.add_record(Version::new((main, sub), id, Value::Resident(value), digest), numbers);
+    fn append(&mut self, (main, sub): (i64, u32), id: KeyId, meta: RecordMeta, value: Bytes) {
+        let digest = of_record((main, sub), meta, self.keys.key(id), &value);
+        self.add_record(Version::new((main, sub), id, Value::Resident(value), digest), meta);
     }
 
     /// Like `append`, for a record that already has its digest.
-    pub(super) fn add_record(&mut self, record: Version, numbers: RecordMeta) {
+    pub(super) fn add_record(&mut self, record: Version, meta: RecordMeta) {
         self.resident_bytes += record.value.resident_bytes();
         let sum = self.sum(&record);
-        if numbers.version == 0 {
+        if meta.version == 0 {
             self.totals.add_tombstone(record.main, sum);
         } else {
             self.totals.add_put(sum);
         }
-        self.log.push(record, numbers);
+        self.log.push(record, meta);
     }
 
     /// Computes a record's digest (its contribution to the state hash), using `value` as its value.
     pub(super) fn digest(&self, record: &Version, value: &[u8]) -> u64 {
         let key = self.keys.key(record.key);
-        of_record((record.main, record.sub), self.log.numbers(record), key, value)
+        of_record((record.main, record.sub), self.log.meta(record), key, value)
     }
 
     /// A record's contribution to `live_bytes` and the state hash.
@@ -382,7 +382,7 @@ impl Store {
 
     /// Accounts for a put at `main` on a deleted key. A compaction at `main` normally keeps the
     /// tombstones of that revision, but not one that the same transaction has overwritten.
-    pub(super) fn supersede_tombstone(&mut self, main: i64, tombstone: Mark) {
+    pub(super) fn supersede_tombstone(&mut self, main: i64, tombstone: KeyRevision) {
         if tombstone.main == main {
             let sum = self.sum(self.record(tombstone));
             self.totals.count_overwritten_tombstone(main, sum);

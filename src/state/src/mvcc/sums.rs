@@ -30,71 +30,71 @@ pub(super) struct GarbageTotal {
     main: i64,
     pub(super) sum: Sum,
     /// The part of `sum` that a compaction exactly at `main` keeps: that revision's tombstones.
-    pub(super) spared: Sum,
+    pub(super) retained: Sum,
 }
 
 /// The number of totals in each allocation. (Small in tests, so that there are several.)
-const PIECE_TOTALS: Threshold =
+const CHUNK_TOTALS: Threshold =
     Threshold::new("sums/piece-totals", if cfg!(test) { 3 } else { 1024 }, 3);
 
 /// Running totals of garbage: one for each revision since the last compaction that replaced or
 /// deleted a version. They let a compaction update the size and the state hash without visiting any
-/// record. There can be millions, so the list grows in pieces, and is never copied as a whole.
+/// record. There can be millions, so the list grows in chunks, and is never copied as a whole.
 ///
-/// Invariant: the totals ascend by `main`, and no piece is empty.
+/// Invariant: the totals ascend by `main`, and no chunk is empty.
 #[derive(Default)]
 pub(super) struct GarbageTotals {
-    pieces: VecDeque<Vec<GarbageTotal>>,
+    chunks: VecDeque<Vec<GarbageTotal>>,
     /// The sum before the first total.
     before: Sum,
     /// The total for the tombstones that the last compaction retained.
-    spared: Sum,
+    retained: Sum,
 }
 
 impl GarbageTotals {
-    pub(super) fn spared(&self) -> Sum {
-        self.spared
+    pub(super) fn retained(&self) -> Sum {
+        self.retained
     }
 
     /// The memory used by the totals, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.pieces.len() * PIECE_TOTALS.get() * size_of::<GarbageTotal>()
+        self.chunks.len() * CHUNK_TOTALS.get() * size_of::<GarbageTotal>()
     }
 
     /// The total of `main`, which must be the newest revision. If there is none yet, it is created
     /// from the previous total.
     pub(super) fn at(&mut self, main: i64) -> &mut GarbageTotal {
-        let last = self.pieces.back().and_then(|piece| piece.last());
+        let last = self.chunks.back().and_then(|chunk| chunk.last());
         if last.is_none_or(|last| last.main != main) {
             assert!(last.is_none_or(|last| last.main < main), "total {main} after {last:?}");
             let sum = last.map_or(self.before, |last| last.sum);
-            let total = GarbageTotal { main, sum, spared: Sum::default() };
-            match self.pieces.back_mut().filter(|piece| piece.len() < PIECE_TOTALS.get()) {
-                Some(piece) => piece.push(total),
-                None => self.pieces.push_back(vec![total]),
+            let total = GarbageTotal { main, sum, retained: Sum::default() };
+            match self.chunks.back_mut().filter(|chunk| chunk.len() < CHUNK_TOTALS.get()) {
+                Some(chunk) => chunk.push(total),
+                None => self.chunks.push_back(vec![total]),
             }
         }
-        self.pieces.back_mut().and_then(|piece| piece.last_mut()).expect("entry was just added")
+        self.chunks.back_mut().and_then(|chunk| chunk.last_mut()).expect("entry was just added")
     }
 
     /// Removes the totals up to `revision`. Returns the sum of all records that are dead after a
     /// compaction at that revision.
     pub(super) fn compact(&mut self, revision: i64) -> Sum {
-        let mut spared = Sum::default();
-        while let Some(piece) = self.pieces.front_mut() {
-            let reached = piece.partition_point(|total| total.main <= revision);
+        let mut retained = Sum::default();
+        while let Some(chunk) = self.chunks.front_mut() {
+            let reached = chunk.partition_point(|total| total.main <= revision);
             // The first remaining total is after `revision`, and so are all later ones.
-            let Some(last) = piece.drain(..reached).next_back() else { break };
+            let Some(last) = chunk.drain(..reached).next_back() else { break };
             self.before = last.sum;
             if last.main == revision {
-                spared = last.spared;
+                retained = last.retained;
             }
-            self.pieces.pop_front_if(|piece| piece.is_empty());
+            self.chunks.pop_front_if(|chunk| chunk.is_empty());
         }
 
-        self.spared = spared;
+        self.retained = retained;
         let mut garbage = self.before;
-        garbage.sub(spared);
+        garbage.sub(retained);
         garbage
     }
 }

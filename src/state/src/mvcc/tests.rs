@@ -30,12 +30,12 @@ fn the_first_write_is_revision_two() {
 }
 
 fn delete(store: &mut Store, key: &'static str) {
-    store.write_whole(Transaction::deletion_of([key.into()].into()), &|_| false).unwrap();
+    store.write_to_completion(Transaction::deletion_of([key.into()].into()), &|_| false).unwrap();
 }
 
 /// Applies a transaction in one step. Returns whether its compares succeeded.
 fn apply(store: &mut Store, request: &TxnRequest) -> Result<bool> {
-    let (_, response) = store.write_whole(Transaction::new(request.clone()), &|_| true)?;
+    let (_, response) = store.write_to_completion(Transaction::new(request.clone()), &|_| true)?;
     let Response::ResponseTxn(response) = response else { panic!("unexpected {response:?}") };
     Ok(response.succeeded)
 }
@@ -74,8 +74,8 @@ fn in_steps(store: &mut Store, request: &RangeRequest) -> (Vec<Bytes>, bool, usi
         keys.extend(chunk.into_iter().map(|kv| kv.key));
         steps += 1;
     }
-    if let Some(found) = cursor.take_creations() {
-        store.keep_queue(found);
+    if let Some(found) = cursor.take_creation_orders() {
+        store.cache_queue(found);
     }
     (keys, cursor.more, steps)
 }
@@ -265,9 +265,9 @@ fn write_depending_on_a_corrupt_value_waits_without_side_effects() {
     assert_eq!((store.revision(), store.state_hash()), (2, hash));
 
     // A value from another member is accepted only if it is the value that was written.
-    assert!(!store.heal(Revision::new(2, 0), b"odd"));
-    assert!(!store.heal(Revision::new(3, 0), b"old"), "there is no such record");
-    assert!(store.heal(Revision::new(2, 0), b"old"));
+    assert!(!store.repair_value(Revision::new(2, 0), b"odd"));
+    assert!(!store.repair_value(Revision::new(3, 0), b"old"), "there is no such record");
+    assert!(store.repair_value(Revision::new(2, 0), b"old"));
 
     let value = crate::mvcc::record::Value::Resident("old".into());
     assert_eq!(store.resident_bytes(), value.resident_bytes());
@@ -303,8 +303,8 @@ fn range_cursor_survives_compaction() {
     store.compact(8).unwrap();
 
     // The first step hashes for HashKV. In the second, the sweep stops at the pinned revision.
-    assert!(store.compact_step(usize::MAX) && !store.is_sweep_held());
-    assert!(store.compact_step(usize::MAX) && store.is_sweep_held());
+    assert!(store.compact_step(usize::MAX) && !store.is_sweep_blocked());
+    assert!(store.compact_step(usize::MAX) && store.is_sweep_blocked());
 
     // Only the pinned cursor can still read the compacted revision.
     assert_eq!(store.next_chunk(&mut unpinned, 1, usize::MAX), Err(Error::Compacted));
@@ -351,9 +351,9 @@ fn range_cursor_survives_store_replacement() {
     while before.next_chunk(&mut whole, 50, usize::MAX).unwrap().is_some() {}
 
     // The new store must not get a queue from either of them.
-    behind.keep_queue(whole.take_creations().unwrap());
+    behind.cache_queue(whole.take_creation_orders().unwrap());
     while behind.next_chunk(&mut cursor, 50, usize::MAX).unwrap().is_some() {}
-    assert!(cursor.take_creations().is_none());
+    assert!(cursor.take_creation_orders().is_none());
 
     let (keys, ..) = in_steps(&mut behind, &first);
     assert_eq!(keys, ["lock/99"]);
@@ -408,7 +408,7 @@ fn txn_pins_the_oldest_revision_that_it_reads() {
     }
 
     store.compact(7).unwrap();
-    while store.compact_step(usize::MAX) && !store.is_sweep_held() {}
+    while store.compact_step(usize::MAX) && !store.is_sweep_blocked() {}
 
     // Both ranges still return all three keys.
     assert_eq!(response.resume_read(&store, &mut 10_000), Ok(true));

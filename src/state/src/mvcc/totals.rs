@@ -17,7 +17,7 @@ pub(super) struct Totals {
     /// What `garbage` would be after a compaction at each later revision.
     future_garbage: GarbageTotals,
     /// While a transaction is in progress, the value of `live` before its first change.
-    before_write: Option<Sum>,
+    live_before_write: Option<Sum>,
     /// The result of the last recheck: the difference between the hash of the records in memory and
     /// the hash that they should have.
     pub(super) corruption: u64,
@@ -26,8 +26,8 @@ pub(super) struct Totals {
 impl Totals {
     /// The uncompacted records, without the changes of a transaction that is in progress.
     pub(super) fn live(&self) -> Sum {
-        if let Some(before_write) = self.before_write {
-            return before_write;
+        if let Some(live_before_write) = self.live_before_write {
+            return live_before_write;
         }
         let mut live = self.added;
         live.sub(self.garbage);
@@ -45,7 +45,7 @@ impl Totals {
 
     /// The size of the tombstones at the compact revision, which the next compaction discards.
     pub(super) fn retained_tombstone_bytes(&self) -> u64 {
-        self.future_garbage.spared().bytes
+        self.future_garbage.retained().bytes
     }
 
     /// The memory that the totals use, in bytes.
@@ -55,11 +55,11 @@ impl Totals {
 
     /// Hides the following changes from `live` until `finish_write`.
     pub(super) fn begin_write(&mut self) {
-        self.before_write = Some(self.live());
+        self.live_before_write = Some(self.live());
     }
 
     pub(super) fn finish_write(&mut self) {
-        self.before_write = None;
+        self.live_before_write = None;
     }
 
     /// Adds a put.
@@ -76,7 +76,7 @@ impl Totals {
     pub(super) fn add_tombstone(&mut self, main: i64, sum: Sum) {
         self.added.add(sum);
         self.count_garbage(main, sum);
-        self.future_garbage.at(main).spared.add(sum);
+        self.future_garbage.at(main).retained.add(sum);
     }
 
     /// Counts a put as garbage for compactions at `main` or later.
@@ -86,7 +86,7 @@ impl Totals {
 
     /// Counts a tombstone of revision `main` as garbage for a compaction exactly at `main` too.
     pub(super) fn count_overwritten_tombstone(&mut self, main: i64, sum: Sum) {
-        self.future_garbage.at(main).spared.sub(sum);
+        self.future_garbage.at(main).retained.sub(sum);
     }
 
     /// Subtracts the records that a compaction at `revision` discards.

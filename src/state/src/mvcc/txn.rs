@@ -33,7 +33,7 @@ pub struct Written {
     /// The changes in order, all at one revision.
     pub changes: Arc<Vec<Change>>,
     /// One of the changes attaches a key to a lease or detaches it from one.
-    pub concerns_leases: bool,
+    pub changes_lease_keys: bool,
     /// The response, whose ranges and previous values are still to be read.
     pub response: PendingResponse,
 }
@@ -133,21 +133,21 @@ impl Store {
 
         // First stage: evaluate the compares, and turn the chosen branches into a list of steps.
         if let Stage::Compare(request, compares) = stage {
-            if !compares.evaluate(self, request, self.present(), budget)? {
+            if !compares.evaluate(self, request, self.committed_point(), budget)? {
                 return Ok(None);
             }
             *compared = compares.count;
 
             // A write can't be undone, so check everything that may fail first.
             let path = &compares.path;
-            let kept = PutChecker::check_all(self, lease_exists, request, path)?;
+            let preserved_values = PutChecker::check_all(self, lease_exists, request, path)?;
             self.check_ranges(request, &mut path.iter())?;
 
             let mut steps = Vec::new();
             plan_steps(
                 std::mem::take(request),
                 &mut path.iter(),
-                &mut kept.into_iter(),
+                &mut preserved_values.into_iter(),
                 &mut steps,
             );
             *attaches_keys =
@@ -183,16 +183,16 @@ impl Store {
             return Err(Error::LeaseNotFound);
         }
 
-        let mut kept = None;
+        let mut preserved_value = None;
         if request.ignore_value || request.ignore_lease {
             let prev = self.newest(&request.key).ok_or(Error::KeyNotFound)?;
             if request.ignore_value {
-                kept = Some(self.value(&prev.value)?);
+                preserved_value = Some(self.value(&prev.value)?);
             }
         }
 
         let mut changes = Vec::with_capacity(1);
-        let part = self.execute_put(request, kept, &mut changes);
+        let part = self.execute_put(request, preserved_value, &mut changes);
         Ok(self.commit(changes, vec![part]))
     }
 
@@ -200,7 +200,7 @@ impl Store {
     ///
     /// # Errors
     /// As for `resume_write`.
-    pub fn write_whole(
+    pub fn write_to_completion(
         &mut self,
         mut transaction: Transaction,
         lease_exists: LeaseExists,
@@ -222,7 +222,11 @@ impl Store {
 
         let changes = Arc::new(changes);
         let response = PendingResponse::new(self.revision, parts, Arc::clone(&changes));
-        Written { changes, concerns_leases: std::mem::take(&mut self.concerns_leases), response }
+        Written {
+            changes,
+            changes_lease_keys: std::mem::take(&mut self.changes_lease_keys),
+            response,
+        }
     }
 
     /// Executes a step, or a part of it. Returns None if the step is not complete. The caller makes
@@ -237,12 +241,14 @@ impl Store {
             &mut Step::Begin { succeeded, operations } => {
                 Some(Part::Begin { succeeded, operations })
             }
-            Step::Put(request, kept) => Some(self.execute_put(request, kept.take(), changes)),
+            Step::Put(request, preserved_value) => {
+                Some(self.execute_put(request, preserved_value.take(), changes))
+            }
             Step::Delete(request, deleted) => self.delete_range(request, deleted, changes, budget),
             Step::DeleteKeys(keys) => self.delete_keys(keys, changes, budget),
             Step::Range(request) => {
-                let revision = self.tip().revision();
-                let point = requested_point(request, self.tip());
+                let revision = self.uncommitted_point().revision();
+                let point = requested_point(request, self.uncommitted_point());
                 Some(Part::Range { revision, request: std::mem::take(request), point })
             }
         }
@@ -287,7 +293,7 @@ impl Store {
 
         let first = changes.len() - *deleted;
         Some(Part::Delete {
-            revision: self.tip().revision(),
+            revision: self.uncommitted_point().revision(),
             changes: first..changes.len(),
             prev_kvs: request.prev_kv,
         })
@@ -314,7 +320,7 @@ impl Store {
             return None;
         }
 
-        let revision = self.tip().revision();
+        let revision = self.uncommitted_point().revision();
         Some(Part::Delete { revision, changes: 0..changes.len(), prev_kvs: false })
     }
 
@@ -331,27 +337,27 @@ impl Store {
     fn delete(&mut self, id: KeyId, changes: &mut Vec<Change>) {
         let revision = self.next_revision();
         let change = self.write_delete(revision, id);
-        self.concerns_leases |= change.prev_lease() != 0;
+        self.changes_lease_keys |= change.prev_lease() != 0;
         changes.push(change);
     }
 
-    /// Writes a version. `kept` is the value of the key before the transaction, for a put with
-    /// `ignore_value`.
+    /// Writes a version. `preserved_value` is the value of the key before the transaction, for a
+    /// put with `ignore_value`.
     fn execute_put(
         &mut self,
         request: &PutRequest,
-        kept: Option<Bytes>,
+        preserved_value: Option<Bytes>,
         changes: &mut Vec<Change>,
     ) -> Part {
         let mut lease = request.lease;
-        let mut value = kept;
+        let mut value = preserved_value;
         if request.ignore_value || request.ignore_lease {
             let newest = self.newest(&request.key).expect("checked before the first write");
             if request.ignore_lease {
-                lease = self.log.numbers(newest).lease;
+                lease = self.log.meta(newest).lease;
             }
-            // If this transaction has already written the key, `kept` is out of date. The new
-            // value is in memory, so reading it can't fail.
+            // If this transaction has already written the key, `preserved_value` is out of date.
+            // The new value is in memory, so reading it can't fail.
             if request.ignore_value && newest.main > self.revision {
                 value = self.value(&newest.value).ok();
             }
@@ -360,11 +366,11 @@ impl Store {
 
         let at = self.next_revision();
         let change = self.write_put(at, &request.key, value, lease);
-        self.concerns_leases |= change.prev_lease() != lease;
+        self.changes_lease_keys |= change.prev_lease() != lease;
         changes.push(change);
 
         Part::Put {
-            revision: self.tip().revision(),
+            revision: self.uncommitted_point().revision(),
             change: changes.len() - 1,
             prev_kv: request.prev_kv,
         }
@@ -373,7 +379,7 @@ impl Store {
     /// The newest version of a key, if the key exists.
     fn newest(&self, key: &[u8]) -> Option<&Version> {
         let id = self.index.get(&self.keys, key)?;
-        self.visible_at(id, self.tip())
+        self.visible_at(id, self.uncommitted_point())
     }
 
     /// Checks the ranges of a transaction, including nested transactions.
@@ -391,12 +397,12 @@ impl Store {
     }
 }
 
-/// Flattens the branches selected by the compares into a list of steps. `kept` holds the existing
-/// values for puts with `ignore_value`, in order.
+/// Flattens the branches selected by the compares into a list of steps. `preserved_values` holds
+/// the existing values for puts with `ignore_value`, in order.
 fn plan_steps(
     request: TxnRequest,
     path: &mut Iter<'_, bool>,
-    kept: &mut IntoIter<Option<Bytes>>,
+    preserved_values: &mut IntoIter<Option<Bytes>>,
     steps: &mut Vec<Step>,
 ) {
     let succeeded = *path.next().expect("the path has an outcome for each transaction");
@@ -406,11 +412,12 @@ fn plan_steps(
         match op.request.expect("checked before the first write") {
             Request::RequestRange(request) => steps.push(Step::Range(request)),
             Request::RequestPut(request) => {
-                let kept = if request.ignore_value { kept.next().flatten() } else { None };
-                steps.push(Step::Put(request, kept));
+                let preserved_value =
+                    if request.ignore_value { preserved_values.next().flatten() } else { None };
+                steps.push(Step::Put(request, preserved_value));
             }
             Request::RequestDeleteRange(request) => steps.push(Step::Delete(request, 0)),
-            Request::RequestTxn(request) => plan_steps(request, path, kept, steps),
+            Request::RequestTxn(request) => plan_steps(request, path, preserved_values, steps),
         }
     }
 }
@@ -423,7 +430,7 @@ struct PutChecker<'a> {
     written: Vec<PlannedWrite>,
     /// The values for the puts with `ignore_value`. They are read before the first change, because
     /// reading them may fail.
-    kept: Vec<Option<Bytes>>,
+    preserved_values: Vec<Option<Bytes>>,
 }
 
 /// The keys that an earlier put or deletion of the transaction affects.
@@ -440,9 +447,10 @@ impl PutChecker<'_> {
         request: &TxnRequest,
         path: &[bool],
     ) -> Result<Vec<Option<Bytes>>> {
-        let mut check = PutChecker { store, lease_exists, written: Vec::new(), kept: Vec::new() };
+        let mut check =
+            PutChecker { store, lease_exists, written: Vec::new(), preserved_values: Vec::new() };
         check.check_txn(request, &mut path.iter())?;
-        Ok(check.kept)
+        Ok(check.preserved_values)
     }
 
     /// Checks the puts of the branches that will run. `path` yields the result of the compares for
@@ -472,7 +480,7 @@ impl PutChecker<'_> {
         }
         if request.ignore_value {
             let prev = self.store.newest(&request.key);
-            self.kept.push(prev.map(|prev| self.store.value(&prev.value)).transpose()?);
+            self.preserved_values.push(prev.map(|prev| self.store.value(&prev.value)).transpose()?);
         }
         if request.lease != 0 && !(self.lease_exists)(request.lease) {
             return Err(Error::LeaseNotFound);

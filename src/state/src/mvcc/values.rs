@@ -28,7 +28,7 @@ impl Store {
     }
 
     /// Updates the location of a cold value. Returns false if there is no such value.
-    pub fn moved(&mut self, revision: Revision, location: Location) -> bool {
+    pub fn update_cold_location(&mut self, revision: Revision, location: Location) -> bool {
         let Ok(sub) = u32::try_from(revision.sub) else { return false };
         let Some(record) = self.log.find_mut(revision.main, sub) else { return false };
         let is_cold = matches!(record.value, Value::Cold(_));
@@ -41,7 +41,7 @@ impl Store {
 
     /// Replaces a value that is corrupt on disk with a copy from another member, which is kept in
     /// memory. Returns false if there is no such value, or the copy does not match its digest.
-    pub fn heal(&mut self, revision: Revision, value: &[u8]) -> bool {
+    pub fn repair_value(&mut self, revision: Revision, value: &[u8]) -> bool {
         let Ok(sub) = u32::try_from(revision.sub) else { return false };
         let Some(record) = self.log.find(revision.main, sub) else { return false };
         if record.tombstone() || self.digest(record, value) != record.digest {

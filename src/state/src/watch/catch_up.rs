@@ -1,6 +1,6 @@
 //! Catches up lagging watchers from history, in bounded steps.
 
-use super::history::{History, Revision, STRETCH_BYTES_MAX};
+use super::history::{History, READ_BYTES_MAX, Revision};
 use super::hub::Hub;
 use super::matches::Matches;
 use super::ranges::{RangeIndex, Slot};
@@ -174,8 +174,13 @@ impl Hub {
             }
 
             // Watchers that need the same values share one attempt.
-            let needs = (positions.start, positions.end, watcher.wants(false), watcher.wants(true));
-            let is_ready = *outcomes.entry(needs).or_insert_with(|| {
+            let cache_key = (
+                positions.start,
+                positions.end,
+                watcher.passes_filter(false),
+                watcher.passes_filter(true),
+            );
+            let is_ready = *outcomes.entry(cache_key).or_insert_with(|| {
                 if visits >= visits_max {
                     return false;
                 }
@@ -255,7 +260,7 @@ impl<H: History + ?Sized> PrevReader<'_, H> {
     fn read(&mut self, watcher: &Watcher, hits: &Hits) -> bool {
         let PrevReader { history, changes, bytes_max, read_bytes } = self;
         let wanted: Vec<usize> =
-            hits.indexes().filter(|index| watcher.wants(changes[*index].deleted)).collect();
+            hits.indexes().filter(|index| watcher.passes_filter(changes[*index].deleted)).collect();
         let bytes: usize = wanted.iter().map(|index| history.missing_bytes(&changes[*index])).sum();
         // The watcher is over its limit. It proceeds without the values, and is then canceled.
         if bytes > *bytes_max {
@@ -263,7 +268,7 @@ impl<H: History + ?Sized> PrevReader<'_, H> {
         }
 
         // The first watcher may exceed the per-step limit, or it would never make progress.
-        if bytes > 0 && *read_bytes > 0 && *read_bytes + bytes > STRETCH_BYTES_MAX.get() {
+        if bytes > 0 && *read_bytes > 0 && *read_bytes + bytes > READ_BYTES_MAX.get() {
             return false;
         }
         *read_bytes += bytes;

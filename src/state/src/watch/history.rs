@@ -7,7 +7,7 @@ use detcd_proto::Result;
 use std::sync::Arc;
 
 /// The maximum value bytes returned by one history read.
-pub(super) const STRETCH_BYTES_MAX: Threshold =
+pub(super) const READ_BYTES_MAX: Threshold =
     Threshold::new("history/stretch-bytes-max", 4 << 20, 64);
 
 /// All changes of one revision, in the order in which they were made.
@@ -56,7 +56,7 @@ impl History for Store {
     }
 
     fn history(&self, from: i64, to: i64, max_changes: usize) -> Result<Vec<Revision>> {
-        let chunk = Store::history(self, from, max_changes, STRETCH_BYTES_MAX.get())?;
+        let chunk = Store::history(self, from, max_changes, READ_BYTES_MAX.get())?;
         let mut revisions = Vec::with_capacity(chunk.revisions.len());
         let mut prev_bytes = 0;
         for (main, mut changes) in chunk.revisions {
@@ -67,7 +67,7 @@ impl History for Store {
             prev_bytes += changes.iter().map(|change| self.cold_prev_bytes(change)).sum::<usize>();
             // Stop before reading too much from disk. If the first revision alone is too large,
             // return it without its previous values.
-            if prev_bytes > STRETCH_BYTES_MAX.get() {
+            if prev_bytes > READ_BYTES_MAX.get() {
                 if revisions.is_empty() {
                     revisions.push(Revision { main, changes: Arc::new(changes) });
                 }

@@ -345,7 +345,7 @@ impl Hub {
         for watcher in self.watchers.iter().flatten() {
             let authorized = match &watcher.owner {
                 Some(owner) => owner.may_read(auth),
-                None => auth.is_user(&Identity::Anonymous),
+                None => auth.check_authenticated(&Identity::Anonymous),
             };
             if let Err(error) = authorized {
                 rejected.push((StreamId(watcher.stream), watcher.id, rejection(&error)));

@@ -110,7 +110,9 @@ impl Matches {
             is_incomplete: false,
         };
 
-        for is_delete in [false, true].into_iter().filter(|is_delete| watcher.wants(*is_delete)) {
+        for is_delete in
+            [false, true].into_iter().filter(|is_delete| watcher.passes_filter(*is_delete))
+        {
             let start = self.totals_before[&positions.start][usize::from(is_delete)];
             let end = self.totals_before[&positions.end][usize::from(is_delete)];
             item.event_count += end.count - start.count;

@@ -71,19 +71,19 @@ impl Client {
 pub(super) struct StreamModel {
     clients: BTreeMap<i64, Client>,
     /// Unacknowledged create requests in order, each with the hub's revision at the time.
-    asked: VecDeque<(WatchCreateRequest, i64)>,
+    pending_creates: VecDeque<(WatchCreateRequest, i64)>,
 }
 
 impl StreamModel {
     /// Records a create request for one key or a bounded range, sent at the hub's `revision`.
     pub(super) fn create(&mut self, request: WatchCreateRequest, revision: i64) {
-        self.asked.push_back((request, revision));
+        self.pending_creates.push_back((request, revision));
     }
 
     /// Records a cancel request, and returns whether the driver should send it. Only acknowledged
     /// watchers are canceled, so that the model knows which one has this ID.
     pub(super) fn try_cancel(&mut self, id: i64) -> bool {
-        if self.asked.is_empty()
+        if self.pending_creates.is_empty()
             && let Some(client) = self.clients.get_mut(&id)
         {
             client.canceled = true;
@@ -99,7 +99,7 @@ impl StreamModel {
 
         let revision = response.header.as_ref().unwrap().revision;
         if response.created {
-            let (request, at) = self.asked.pop_front().unwrap();
+            let (request, at) = self.pending_creates.pop_front().unwrap();
             if response.canceled {
                 assert_eq!(response.watch_id, NO_WATCH_ID);
                 return;
@@ -119,7 +119,7 @@ impl StreamModel {
             assert!(compacted == 0 || client.next < compacted, "ended without need");
         } else if response.watch_id == NO_WATCH_ID {
             // A watcher is synced even before the client has read the `created` response.
-            let for_someone = !self.clients.is_empty() || !self.asked.is_empty();
+            let for_someone = !self.clients.is_empty() || !self.pending_creates.is_empty();
             assert!(response.events.is_empty() && for_someone);
             self.clients.values().for_each(|client| check_progress(client, past, revision));
         } else {
@@ -142,7 +142,7 @@ impl StreamModel {
 
     /// Checks that nothing is missing from a drained stream, given the hub's `revision`.
     pub(super) fn check_complete(&self, past: Past, revision: i64) {
-        assert!(self.asked.is_empty(), "a create has no reply");
+        assert!(self.pending_creates.is_empty(), "a create has no reply");
         for client in self.clients.values() {
             assert!(!client.canceled, "a cancel has no reply");
             assert!(client.fragment_of.is_none(), "a response lacks its last fragment");
@@ -172,15 +172,15 @@ fn check_progress(client: &Client, past: Past, revision: i64) {
 /// Ordered, Unique, Atomic, Reliable: the events are exactly the next ones that the watcher must
 /// get, with all events of each revision.
 fn check_events(client: &mut Client, past: Past, response: &WatchResponse) {
-    let mut got: VecDeque<(i64, String)> = VecDeque::new();
+    let mut actual: VecDeque<(i64, String)> = VecDeque::new();
     for event in &response.events {
         let kv = event.kv.as_ref().unwrap();
         let text = past.describe(kv, event.prev_kv.as_ref(), event.r#type == 1);
-        got.push_back((kv.mod_revision, text));
+        actual.push_back((kv.mod_revision, text));
     }
     if response.fragment || client.fragment_of.is_some() {
         assert!(client.request.fragment, "Atomic: a fragment that was not allowed");
-        let first = got.front().unwrap().0;
+        let first = actual.front().unwrap().0;
         assert!(first >= client.next, "Unique");
         // Fragments are checked only by revision.
         for expected_events in client.next..first {
@@ -189,13 +189,13 @@ fn check_events(client: &mut Client, past: Past, response: &WatchResponse) {
                 "Reliable: {expected_events} is left out"
             );
         }
-        let last = got.back().unwrap().0;
+        let last = actual.back().unwrap().0;
         // The next fragment may continue with the same revision.
         client.next = if response.fragment { last } else { last + 1 };
         client.fragment_of = response.fragment.then_some(last);
         return;
     }
-    while let Some(&(revision, _)) = got.front() {
+    while let Some(&(revision, _)) = actual.front() {
         assert!(revision >= client.next, "Ordered, Unique: {response:?} at {}", client.next);
         for expected_events in client.next..revision {
             assert!(
@@ -204,9 +204,9 @@ fn check_events(client: &mut Client, past: Past, response: &WatchResponse) {
             );
         }
         let expected_events = client.expected_events(past, revision);
-        assert!(got.len() >= expected_events.len(), "Atomic: {response:?}");
+        assert!(actual.len() >= expected_events.len(), "Atomic: {response:?}");
         let part: Vec<String> =
-            got.drain(..expected_events.len()).map(|(_, event)| event).collect();
+            actual.drain(..expected_events.len()).map(|(_, event)| event).collect();
         assert_eq!(part, expected_events, "Atomic: {response:?}");
         client.next = revision + 1;
     }

@@ -89,15 +89,15 @@ impl Stream {
 
     /// Assigns a watch ID: the requested one, or if that is 0, the lowest one that was not used
     /// yet. Returns `None` if the requested ID is in use.
-    pub(crate) fn take_id(&mut self, asked: i64, slot: Slot) -> Option<i64> {
-        let id = if asked == 0 {
+    pub(crate) fn take_id(&mut self, requested_id: i64, slot: Slot) -> Option<i64> {
+        let id = if requested_id == 0 {
             while self.ids.contains_key(&self.next_id) {
                 self.next_id += 1;
             }
             self.next_id += 1;
             self.next_id - 1
         } else {
-            asked
+            requested_id
         };
         if self.ids.contains_key(&id) {
             return None;

@@ -145,7 +145,7 @@ impl Watcher {
     }
 
     /// Whether the watcher's filters pass deletes, or else puts.
-    pub(crate) fn wants(&self, is_delete: bool) -> bool {
+    pub(crate) fn passes_filter(&self, is_delete: bool) -> bool {
         if is_delete { !self.no_delete } else { !self.no_put }
     }
 
@@ -186,7 +186,7 @@ impl Watcher {
     /// The events of one of this watcher's items.
     pub(crate) fn events<'a>(&'a self, item: &'a Item) -> impl Iterator<Item = Event> + 'a {
         let changes = item.hits.indexes().map(|index| &item.changes[index]);
-        changes.filter(|change| self.wants(change.deleted)).map(|change| self.event(change))
+        changes.filter(|change| self.passes_filter(change.deleted)).map(|change| self.event(change))
     }
 
     fn event(&self, change: &Change) -> Event {

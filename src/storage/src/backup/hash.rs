@@ -27,7 +27,7 @@ impl BackupFile {
         }
 
         let up_to = if revision > 0 { revision } else { i64::MAX };
-        let counted = self.counted_old_records(compact_revision, up_to).await?;
+        let is_hashed = self.counted_old_records(compact_revision, up_to).await?;
 
         // Records after `up_to` are read too, so that corruption is found wherever it is.
         let mut hash = crc32c::crc32c(buckets::KEY.as_bytes());
@@ -37,7 +37,8 @@ impl BackupFile {
             let record = record?;
             let main = record.revision.main;
             last_revision = last_revision.max(main);
-            if main <= up_to && (main > compact_revision || counted.get(position) == Some(&true)) {
+            if main <= up_to && (main > compact_revision || is_hashed.get(position) == Some(&true))
+            {
                 hash = append_record(hash, &record);
             }
         }

@@ -364,9 +364,9 @@ pub async fn restore(
     backup: &BackupFile,
     options: &RestoreOptions,
 ) -> Result<RestoredMember, RestoreError> {
-    let (members, me) = membership(options)?;
+    let (members, own_id) = membership(options)?;
     check_target(&*disk, options).await?;
-    restore_as(disk, backup, options, members, me).await
+    restore_as(disk, backup, options, members, own_id).await
 }
 
 /// Marks the data directory as an unfinished restore. Call this before reading a large backup, so
@@ -436,7 +436,7 @@ pub fn restore_as<'a>(
     backup: &'a BackupFile,
     options: &'a RestoreOptions,
     members: Members,
-    me: u64,
+    own_id: u64,
 ) -> BoxFuture<'a, Result<RestoredMember, RestoreError>> {
     Box::pin(async move {
         let decoded = backup.decode().await?;
@@ -448,7 +448,7 @@ pub fn restore_as<'a>(
 
         // Copy the records into data files. A revision bump compacts all of them. The upper 32 bits
         // of a file ID are the lower 32 bits of the member ID.
-        let first_file = (me << 32) + 1;
+        let first_file = (own_id << 32) + 1;
         let mut writer = DataFiles::new(disk.clone(), data_dir.checkpoint_dir(), first_file);
         let compacts_all = options.bump_revision.is_some();
         let mut id =
@@ -458,7 +458,7 @@ pub fn restore_as<'a>(
         while let Some(record) = stream.next().await {
             let record = record?;
             check_first_revision(record.version)?;
-            follow_lease(&mut lease_by_key, &record);
+            track_lease(&mut lease_by_key, &record);
             writer.push(record, &mut id).await?;
         }
         for (key, lease) in lease_by_key {
@@ -484,7 +484,7 @@ pub fn restore_as<'a>(
         let manifest = Manifest {
             sequence: 1,
             cluster_id,
-            member_id: me,
+            member_id: own_id,
             installed: true,
             applied_index: index,
             applied_term: FIRST_TERM,
@@ -500,10 +500,10 @@ pub fn restore_as<'a>(
         };
         manifest.store(&*disk, &data_dir.checkpoint_dir()).await?;
 
-        create_log(&data_dir, WalMetadata { cluster_id, member_id: me }, index).await?;
+        create_log(&data_dir, WalMetadata { cluster_id, member_id: own_id }, index).await?;
         restore_marker::remove(&*disk, data_dir.root()).await?;
         let records = files.iter().map(|file| file.records).sum();
-        Ok(RestoredMember { cluster_id, member_id: me, revision, compact_revision, records })
+        Ok(RestoredMember { cluster_id, member_id: own_id, revision, compact_revision, records })
     })
 }
 
@@ -511,7 +511,7 @@ pub fn restore_as<'a>(
 async fn create_log(dir: &DataDir, metadata: WalMetadata, index: u64) -> Result<(), StorageError> {
     let hard_state = HardState { term: FIRST_TERM, vote: 0, commit: index };
     let begin = WalBatch {
-        restart: Some((index, FIRST_TERM)),
+        reset_to: Some((index, FIRST_TERM)),
         hard_state: Some(hard_state),
         entries: Vec::new(),
     };
@@ -609,7 +609,7 @@ fn sections(lessor: &Lessor, members: &Members, decoded: &Decoded) -> Vec<(Strin
 }
 
 /// Tracks the lease of the newest version of each key.
-fn follow_lease(newest: &mut BTreeMap<Bytes, i64>, record: &Record) {
+fn track_lease(newest: &mut BTreeMap<Bytes, i64>, record: &Record) {
     if record.lease == 0 {
         newest.remove(&record.key);
     } else {

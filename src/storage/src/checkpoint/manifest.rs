@@ -265,7 +265,7 @@ impl Manifest {
             Ok(()) => disk
                 .rename(&temporary, &path)
                 .await
-                .map_err(|error| StorageError::naming(&path, error)),
+                .map_err(|error| StorageError::from_rename(&path, error)),
             Err(error) => Err(StorageError::io(&path, "writing", error)),
         };
         if stored.is_err() {

@@ -17,7 +17,7 @@ use crate::data_file::{self, DataFile, DataFileMeta};
 use crate::directory::TEMPORARY;
 use crate::discard::{DiscardReason, discard};
 use crate::error::{IoContext, StorageError};
-use crate::wal::replay::replay_rest;
+use crate::wal::replay::replay_without_checkpoint;
 use crate::wal::segment::WalMetadata;
 use crate::wal::{Wal, WalOptions, WalState};
 use detcd_env::Disk;
@@ -146,7 +146,7 @@ pub async fn recover_before(
         // The log is intact, but begins after the newest checkpoint that is left.
         (Err(StorageError::Missing { detail, .. }), None)
             if before == u64::MAX
-                && replay_rest(&**disk, &dir.wal_dir())
+                && replay_without_checkpoint(&**disk, &dir.wal_dir())
                     .await
                     .is_ok_and(|rest| rest.base.index > after) =>
         {
@@ -396,10 +396,10 @@ async fn remove_data_files(
     manifests: &[Manifest],
     in_use: &BTreeSet<u64>,
 ) -> Result<usize, StorageError> {
-    let mut wanted = in_use.clone();
-    wanted.extend(manifests.iter().flat_map(|manifest| &manifest.files).map(|file| file.id));
+    let mut retained = in_use.clone();
+    retained.extend(manifests.iter().flat_map(|manifest| &manifest.files).map(|file| file.id));
     let mut names = disk.list(dir).await.context(dir, "listing")?;
-    names.retain(|name| data_file::parse_name(name).is_some_and(|id| !wanted.contains(&id)));
+    names.retain(|name| data_file::parse_name(name).is_some_and(|id| !retained.contains(&id)));
     remove_all(disk, dir, &names).await?;
     Ok(names.len())
 }

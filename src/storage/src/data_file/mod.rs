@@ -480,15 +480,15 @@ impl DataFile {
 
                 let block = ahead.split_to(ahead.len().min(self.index[number].length()));
                 if block.is_empty() {
-                    self.block_once(number).await?
+                    self.block_uncached(number).await?
                 } else {
-                    self.verified(number, block)?
+                    self.verify_block(number, block)?
                 }
             }
             // Random access: discard the read-ahead, and read only this block.
             _ => {
                 ahead = Bytes::new();
-                self.block_once(number).await?
+                self.block_uncached(number).await?
             }
         };
 
@@ -575,7 +575,7 @@ impl DataFile {
         for number in blocks {
             let block = &self.index[number];
             let start = (block.offset - offset) as usize;
-            self.verified(number, bytes.slice(start..start + block.length()))?;
+            self.verify_block(number, bytes.slice(start..start + block.length()))?;
         }
         Ok(())
     }
@@ -608,13 +608,13 @@ impl DataFile {
     /// Fails if the block is corrupt or can't be read.
     pub async fn block(&self, number: usize) -> Result<Bytes, StorageError> {
         let bytes = self.read_blocks(number..number + 1).await?;
-        self.verified(number, bytes)
+        self.verify_block(number, bytes)
     }
 
     /// Like `block`, for a block that will not be needed again soon (see `File::read_uncached`).
-    async fn block_once(&self, number: usize) -> Result<Bytes, StorageError> {
+    async fn block_uncached(&self, number: usize) -> Result<Bytes, StorageError> {
         let (offset, length) = self.extent(number..number + 1);
-        self.verified(number, self.read_uncached(offset, length).await?)
+        self.verify_block(number, self.read_uncached(offset, length).await?)
     }
 
     /// Like `block`, but returns `None` if the block is not in the page cache, instead of waiting
@@ -623,13 +623,13 @@ impl DataFile {
     /// # Errors
     ///
     /// Fails if the block is corrupt or can't be read.
-    pub fn block_now(&self, number: usize) -> Result<Option<Bytes>, StorageError> {
+    pub fn try_cached_block(&self, number: usize) -> Result<Option<Bytes>, StorageError> {
         let block = &self.index[number];
         let mut bytes = BytesMut::zeroed(block.length());
         match self.file.try_read_at(block.offset, &mut bytes) {
-            Ok(()) => self.verified(number, bytes.freeze()).map(Some),
+            Ok(()) => self.verify_block(number, bytes.freeze()).map(Some),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
-            Err(error) => Err(StorageError::reading(&self.path, block.offset, error)),
+            Err(error) => Err(StorageError::from_read(&self.path, block.offset, error)),
         }
     }
 
@@ -651,7 +651,7 @@ impl DataFile {
     }
 
     /// Verifies a block and returns its records.
-    fn verified(&self, number: usize, mut bytes: Bytes) -> Result<Bytes, StorageError> {
+    fn verify_block(&self, number: usize, mut bytes: Bytes) -> Result<Bytes, StorageError> {
         let block = &self.index[number];
 
         // This consumes the block's header, and leaves its contents in `bytes`.
@@ -904,7 +904,7 @@ impl Scan<'_> {
             self.ahead = self.file.read_ahead(self.next_block).await?;
         }
         let bytes = self.ahead.split_to(entry.length());
-        self.block = self.file.verified(self.next_block, bytes)?;
+        self.block = self.file.verify_block(self.next_block, bytes)?;
         self.offset = entry.plain_offset + BLOCK_HEADER_BYTES as u64;
         self.record_offset = 0;
         self.previous_main = 0;

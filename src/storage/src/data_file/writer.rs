@@ -216,7 +216,7 @@ impl DataFileWriter {
         } else {
             let renamed =
                 self.disk.rename(&self.path, &self.dir.join(data_file::file_name(self.id))).await;
-            renamed.map_err(|error| StorageError::naming(&self.path, error))?;
+            renamed.map_err(|error| StorageError::from_rename(&self.path, error))?;
         }
         self.finished = true;
         Ok(Some(DataFileMeta {
@@ -304,7 +304,7 @@ pub async fn publish(
 ) -> Result<(), StorageError> {
     file.sync().await.context(path, "making durable")?;
     let renamed = disk.rename(path, &dir.join(data_file::file_name(id))).await;
-    renamed.map_err(|error| StorageError::naming(path, error))?;
+    renamed.map_err(|error| StorageError::from_rename(path, error))?;
     disk.sync_dir(dir).await.context(path, "making durable")
 }
 

@@ -109,7 +109,7 @@ impl Salvage {
         let names = segment::names(&**dir.disk(), &dir.wal_dir()).await?;
         let found = Checkpoints { intact: Some(newest), ..Checkpoints::default() };
         let other = Salvage::of(dir, votes, self.metadata, &names, found).await?;
-        if other.kept() <= self.kept() {
+        if other.last_kept_entry() <= self.last_kept_entry() {
             return Ok(self);
         }
         let older = self.corrupt_checkpoints.into_iter().nth(1).or(self.checkpoint);

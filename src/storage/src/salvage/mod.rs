@@ -123,7 +123,8 @@ impl Salvage {
         // log may hide a later membership change.
         let newest = corrupt.first().or(checkpoint.as_ref());
         let members = newest.map(|manifest| manifest.conf_state.clone()).unwrap_or_default();
-        let members = log.changes.iter().fold(members, |members, change| members.changed(change));
+        let members =
+            log.changes.iter().fold(members, |members, change| members.with_change(change));
         let is_known_sole_voter =
             loss == Loss::None && members.voters.iter().eq([&metadata.member_id]);
 
@@ -182,7 +183,7 @@ impl Salvage {
     }
 
     /// The term and index of the last surviving entry.
-    pub fn kept(&self) -> (Term, Index) {
+    pub fn last_kept_entry(&self) -> (Term, Index) {
         let base = EntryId::of_checkpoint(self.checkpoint.as_ref());
         let last = self.entries.last().map_or(base, EntryId::of);
         (last.term, last.index)
@@ -221,8 +222,8 @@ impl Salvage {
         mark_damaged(&**disk, &dir.checkpoint_dir(), &manifests).await?;
 
         let base = EntryId::of_checkpoint(self.checkpoint.as_ref());
-        let restart = Some((base.index, base.term));
-        let batch = WalBatch { restart, hard_state: Some(hard_state), entries };
+        let reset_to = Some((base.index, base.term));
+        let batch = WalBatch { reset_to, hard_state: Some(hard_state), entries };
         let (last_segment, _) = end;
         Wal::create_after(disk.clone(), &wal_dir, metadata, last_segment, options, batch).await?;
         mark_damaged(&**disk, &wal_dir, &segments).await?;
@@ -347,7 +348,7 @@ impl EntryId {
 
 /// How the records that are being read relate to the checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Link {
+enum Continuity {
     /// No entry has been read yet.
     Beginning,
     /// The records continue `Log::entries`.
@@ -363,7 +364,7 @@ struct Log {
     /// The term and index of the checkpoint.
     base: EntryId,
     is_installed: bool,
-    link: Link,
+    continuity: Continuity,
     entries: Vec<Entry>,
     /// The highest index in the checkpoint or in `entries` that is known to be committed.
     commit: Index,
@@ -384,7 +385,7 @@ impl Log {
         Log {
             base,
             is_installed: checkpoint.is_some_and(|manifest| manifest.installed),
-            link: Link::Beginning,
+            continuity: Continuity::Beginning,
             entries: Vec::new(),
             commit: base.index,
             last: Some(EntryId::default()),
@@ -414,7 +415,7 @@ impl Log {
     fn add(&mut self, part: Part) {
         match part {
             Part::Gap => {
-                self.link = Link::Broken;
+                self.continuity = Continuity::Broken;
                 self.last = None;
                 self.has_vote = false;
             }
@@ -423,13 +424,13 @@ impl Log {
                 self.has_vote = true;
                 // A commit index says nothing about the kept entries unless they are part of the
                 // same log.
-                if self.link == Link::Continues {
+                if self.continuity == Continuity::Continues {
                     self.commit = self.commit.max(state.commit.min(self.end().index));
                 }
             }
             Part::Record(Record::Reset { index, term }) if index > self.base.index => {
                 // The log resumes from a later checkpoint, which has been lost.
-                self.link = Link::Broken;
+                self.continuity = Continuity::Broken;
                 self.last = Some(EntryId { term, index });
             }
             Part::Record(Record::Reset { index, term }) => self.rewind_to(EntryId { term, index }),
@@ -442,7 +443,7 @@ impl Log {
 
     /// Handles an entry or reset at or before the checkpoint. It overwrites all collected entries.
     fn rewind_to(&mut self, last: EntryId) {
-        self.link = if last == self.base { Link::Continues } else { Link::Other };
+        self.continuity = if last == self.base { Continuity::Continues } else { Continuity::Other };
         self.last = Some(last);
         self.commit = self.base.index;
         self.entries.clear();
@@ -454,8 +455,8 @@ impl Log {
         // The entry immediately after the checkpoint continues it, even after a gap. The exception
         // is an installed snapshot, where the entry may belong to the conflicting log that the
         // snapshot replaced.
-        let may_begin =
-            self.link == Link::Beginning || (self.link == Link::Broken && !self.is_installed);
+        let may_begin = self.continuity == Continuity::Beginning
+            || (self.continuity == Continuity::Broken && !self.is_installed);
         if may_begin && entry.index == self.base.index + 1 {
             self.rewind_to(self.base);
         }
@@ -467,13 +468,15 @@ impl Log {
             self.changes.extend(change.as_ref().and_then(request::core_change));
         }
 
-        match self.link {
-            Link::Continues if entry.index <= self.end().index + 1 => {
+        match self.continuity {
+            Continuity::Continues if entry.index <= self.end().index + 1 => {
                 self.entries.truncate((entry.index - self.base.index - 1) as usize);
                 self.entries.push(entry);
             }
-            Link::Other => {}
-            Link::Beginning | Link::Continues | Link::Broken => self.link = Link::Broken,
+            Continuity::Other => {}
+            Continuity::Beginning | Continuity::Continues | Continuity::Broken => {
+                self.continuity = Continuity::Broken
+            }
         }
     }
 
@@ -485,11 +488,13 @@ impl Log {
             return Loss::None;
         }
 
-        match self.link {
+        match self.continuity {
             // The member crashed after it had installed a snapshot, and before it reset the log.
-            Link::Beginning | Link::Other if self.is_installed => Loss::None,
-            Link::Beginning | Link::Other => Loss::Unknown,
-            Link::Continues | Link::Broken => Loss::Entries { term: last.term, index: last.index },
+            Continuity::Beginning | Continuity::Other if self.is_installed => Loss::None,
+            Continuity::Beginning | Continuity::Other => Loss::Unknown,
+            Continuity::Continues | Continuity::Broken => {
+                Loss::Entries { term: last.term, index: last.index }
+            }
         }
     }
 }

@@ -2,7 +2,7 @@
 //! batch header's checksum covers its position, so other bytes can't be mistaken for a header.
 
 use crate::error::StorageError;
-use crate::wal::frame::{self, BatchPosition, Expected, Found, Record};
+use crate::wal::frame::{self, BatchPosition, BatchRead, ExpectedBatch, Record};
 use crate::wal::replay::classify_end;
 use crate::wal::segment::{self, HEADER_BYTES, SegmentHeader, SegmentName, WalMetadata};
 use detcd_env::Disk;
@@ -27,10 +27,10 @@ pub(crate) struct Scanned {
 /// The position of a scan between two batches.
 pub(crate) struct Scan<F> {
     metadata: WalMetadata,
-    each: F,
+    visit: F,
     /// The expected sequence number and checksum chain of the next batch. `None` at the start of
     /// the log.
-    expected: Option<Expected>,
+    expected: Option<ExpectedBatch>,
     /// The segment and the offset at which the last intact batch ends.
     end: Option<(PathBuf, u64)>,
     /// Descriptions of the damage found so far, for the operator.
@@ -38,17 +38,17 @@ pub(crate) struct Scan<F> {
 }
 
 impl<F: FnMut(Part)> Scan<F> {
-    /// Calls `each` for every record and gap in this member's segments `names`, in order. A torn
+    /// Calls `visit` for every record and gap in this member's segments `names`, in order. A torn
     /// final batch does not count as a gap.
     pub(crate) async fn run(
         disk: &dyn Disk,
         dir: &Path,
         names: &[SegmentName],
         metadata: WalMetadata,
-        each: F,
+        visit: F,
     ) -> Result<Scanned, StorageError> {
         let files: Vec<_> = names.iter().map(|name| (*name, dir.join(name.file_name()))).collect();
-        Scan::run_on_files(disk, &files, metadata, each).await
+        Scan::run_on_files(disk, &files, metadata, visit).await
     }
 
     /// Like `run`, for segments that may have been moved or renamed.
@@ -56,9 +56,9 @@ impl<F: FnMut(Part)> Scan<F> {
         disk: &dyn Disk,
         files: &[(SegmentName, PathBuf)],
         metadata: WalMetadata,
-        each: F,
+        visit: F,
     ) -> Result<Scanned, StorageError> {
-        let mut scan = Scan { metadata, each, expected: None, end: None, damage: Vec::new() };
+        let mut scan = Scan { metadata, visit, expected: None, end: None, damage: Vec::new() };
         let mut end = (0, 0);
         for (position, (name, path)) in files.iter().enumerate() {
             let bytes = segment::read_damaged(disk, path).await?;
@@ -75,8 +75,12 @@ impl<F: FnMut(Part)> Scan<F> {
             BatchPosition { cluster_id, member_id, segment: name.sequence, offset: HEADER_BYTES };
         let header = SegmentHeader::decode(bytes, path).ok().filter(|header| header.name == name);
         if let Some(header) = header {
-            self.continue_at(Expected { sequence: header.batch, chain: header.chain }, path, 0);
-            (self.each)(Part::Record(Record::HardState(header.hard_state)));
+            self.continue_at(
+                ExpectedBatch { sequence: header.batch, chain: header.chain },
+                path,
+                0,
+            );
+            (self.visit)(Part::Record(Record::HardState(header.hard_state)));
         } else {
             self.damage.push(format!("invalid header in {}", path.display()));
         }
@@ -86,24 +90,24 @@ impl<F: FnMut(Part)> Scan<F> {
         let mut search_from = HEADER_BYTES as usize;
         let mut end = position;
         while let Some((offset, claimed)) = frame::next_batch(bytes, position, search_from) {
-            let here = BatchPosition { offset: offset as u64, ..position };
-            let Found::Batch { records, end: batch_end, chain } =
-                frame::read_batch(bytes, here, claimed)
+            let candidate = BatchPosition { offset: offset as u64, ..position };
+            let BatchRead::Batch { records, end: batch_end, chain } =
+                frame::read_batch(bytes, candidate, claimed)
             else {
                 // Batches are aligned to 8 bytes.
                 search_from = offset + 8;
                 continue;
             };
 
-            self.continue_at(claimed, path, here.offset);
+            self.continue_at(claimed, path, candidate.offset);
             for record in records {
-                (self.each)(Part::Record(record));
+                (self.visit)(Part::Record(record));
             }
 
             is_usable = true;
             search_from = batch_end;
             end.offset = batch_end as u64;
-            self.expected = Some(Expected { sequence: claimed.sequence + 1, chain });
+            self.expected = Some(ExpectedBatch { sequence: claimed.sequence + 1, chain });
             self.end = Some((path.to_path_buf(), end.offset));
         }
 
@@ -120,14 +124,14 @@ impl<F: FnMut(Part)> Scan<F> {
     fn is_end_of_log(&self, path: &Path, bytes: &[u8], end: BatchPosition) -> bool {
         let Some(expected) = self.expected else { return false };
         let corruption = match frame::read_batch(bytes, end, expected) {
-            Found::Corruption(corruption) => Some(corruption),
-            Found::Batch { .. } | Found::Nothing => None,
+            BatchRead::Corruption(corruption) => Some(corruption),
+            BatchRead::Batch { .. } | BatchRead::Nothing => None,
         };
         classify_end(path, bytes, end, expected.sequence, corruption).is_ok()
     }
 
     /// Continues at an intact header. Reports a gap unless it directly follows what was read.
-    fn continue_at(&mut self, next: Expected, path: &Path, offset: u64) {
+    fn continue_at(&mut self, next: ExpectedBatch, path: &Path, offset: u64) {
         let has_gap = match self.expected {
             Some(expected) => expected != next,
             // Nothing was read yet, so batches are lost unless this is the segment's start.
@@ -147,6 +151,6 @@ impl<F: FnMut(Part)> Scan<F> {
             None => "its beginning".to_string(),
         };
         self.damage.push(format!("the log is unreadable from {from} to {to}"));
-        (self.each)(Part::Gap);
+        (self.visit)(Part::Gap);
     }
 }

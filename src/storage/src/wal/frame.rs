@@ -240,7 +240,7 @@ fn read_header(bytes: &[u8], position: BatchPosition) -> Option<BatchHeader> {
 
 /// The result of reading at a position where a batch may begin.
 #[derive(Debug)]
-pub(crate) enum Found {
+pub(crate) enum BatchRead {
     Batch {
         records: Vec<Record>,
         end: usize,
@@ -251,10 +251,10 @@ pub(crate) enum Found {
     Corruption(Corruption),
 }
 
-impl Found {
+impl BatchRead {
     /// Corruption that a torn write can't explain.
-    fn corrupt(offset: usize, detail: &'static str) -> Found {
-        Found::Corruption(Corruption { offset, detail, can_be_torn: false })
+    fn corrupt(offset: usize, detail: &'static str) -> BatchRead {
+        BatchRead::Corruption(Corruption { offset, detail, can_be_torn: false })
     }
 
     /// Reports a verification failure in `range` of `batch`. It may be a torn write if one of the
@@ -264,10 +264,10 @@ impl Found {
         range: Range<usize>,
         batch: Range<usize>,
         detail: &'static str,
-    ) -> Found {
+    ) -> BatchRead {
         let offset = range.start;
         let can_be_torn = lacks_sector(segment, range, batch);
-        Found::Corruption(Corruption { offset, detail, can_be_torn })
+        BatchRead::Corruption(Corruption { offset, detail, can_be_torn })
     }
 }
 
@@ -282,43 +282,47 @@ pub(crate) struct Corruption {
 
 /// The sequence number and the checksum chain that the next batch must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Expected {
+pub(crate) struct ExpectedBatch {
     pub(crate) sequence: u64,
     pub(crate) chain: u32,
 }
 
 /// Reads the batch at `position.offset` of a segment.
-pub(crate) fn read_batch(segment: &[u8], position: BatchPosition, expected: Expected) -> Found {
+pub(crate) fn read_batch(
+    segment: &[u8],
+    position: BatchPosition,
+    expected: ExpectedBatch,
+) -> BatchRead {
     let start = position.offset as usize;
     if segment.len() < start + BATCH_HEADER_BYTES {
         let rest = segment.get(start..).unwrap_or(&[]);
         return if is_zero(rest) {
-            Found::Nothing
+            BatchRead::Nothing
         } else {
-            Found::corrupt(start, "bytes after the last batch")
+            BatchRead::corrupt(start, "bytes after the last batch")
         };
     }
 
     let header_bytes = &segment[start..start + BATCH_HEADER_BYTES];
     if is_zero(header_bytes) {
-        return Found::Nothing;
+        return BatchRead::Nothing;
     }
     let Some(header) = read_header(header_bytes, position) else {
         let range = start..start + BATCH_HEADER_BYTES;
         let detail = "invalid batch header";
-        return Found::mismatch(segment, range.clone(), range, detail);
+        return BatchRead::mismatch(segment, range.clone(), range, detail);
     };
 
     // The header is intact, so a torn write can't explain a wrong field in it.
     if header.sequence != expected.sequence {
-        return Found::corrupt(start, "a batch has an unexpected sequence number");
+        return BatchRead::corrupt(start, "a batch has an unexpected sequence number");
     }
     if header.chain_before != expected.chain {
-        return Found::corrupt(start, "checksum chain is broken");
+        return BatchRead::corrupt(start, "checksum chain is broken");
     }
     let space = (segment.len() - start - BATCH_HEADER_BYTES) as u64;
     if header.body > space || header.body < TRAILER_BYTES as u64 || header.body % 8 != 0 {
-        return Found::corrupt(start, "batch extends past the end of its segment");
+        return BatchRead::corrupt(start, "batch extends past the end of its segment");
     }
 
     let end = start + BATCH_HEADER_BYTES + header.body as usize;
@@ -326,7 +330,7 @@ pub(crate) fn read_batch(segment: &[u8], position: BatchPosition, expected: Expe
 }
 
 /// Reads the records and the trailer of the batch in `start..end`, whose header has verified.
-fn read_body(segment: &[u8], start: usize, end: usize, header: &BatchHeader) -> Found {
+fn read_body(segment: &[u8], start: usize, end: usize, header: &BatchHeader) -> BatchRead {
     let trailer = end - TRAILER_BYTES;
     let mut at = start + BATCH_HEADER_BYTES;
     let mut chain = header.chain_before;
@@ -337,33 +341,33 @@ fn read_body(segment: &[u8], start: usize, end: usize, header: &BatchHeader) -> 
         let size = RECORD_HEADER_BYTES + padded(length);
         if length < TAG_BYTES || size > trailer - at {
             let detail = "invalid record length";
-            return Found::mismatch(segment, at..at + RECORD_HEADER_BYTES, start..end, detail);
+            return BatchRead::mismatch(segment, at..at + RECORD_HEADER_BYTES, start..end, detail);
         }
 
         let record = &segment[at..at + size];
         chain = record_chain(chain, record);
         if chain != u32_at(record, 4) {
             let detail = "record checksum does not match";
-            return Found::mismatch(segment, at..at + size, start..end, detail);
+            return BatchRead::mismatch(segment, at..at + size, start..end, detail);
         }
 
         match parse(&record[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + length]) {
             Some(record) if record.is_in_range() => records.push(record),
             // The checksum matches, so the record was written this way and is not torn.
-            Some(_) => return Found::corrupt(at, "a term or an index is out of range"),
-            None => return Found::corrupt(at, "unknown record kind"),
+            Some(_) => return BatchRead::corrupt(at, "a term or an index is out of range"),
+            None => return BatchRead::corrupt(at, "unknown record kind"),
         }
         at += size;
     }
 
     if u32_at(segment, trailer) != END_MAGIC || u32_at(segment, trailer + 4) != chain {
         let detail = "batch end marker does not match";
-        return Found::mismatch(segment, trailer..end, start..end, detail);
+        return BatchRead::mismatch(segment, trailer..end, start..end, detail);
     }
     if records.len() != header.count as usize {
-        return Found::corrupt(start, "batch record count does not match");
+        return BatchRead::corrupt(start, "batch record count does not match");
     }
-    Found::Batch { records, end, chain }
+    BatchRead::Batch { records, end, chain }
 }
 
 /// Decodes a record whose checksum has verified. Its tag holds the record's kind, the entry's kind,
@@ -421,7 +425,7 @@ pub(crate) fn is_zero(bytes: &[u8]) -> bool {
 /// The position of a batch with a sequence number above `sequence`, at or after `from`.
 ///
 /// Finding such a batch proves that all earlier batches were fsynced.
-pub(crate) fn later_batch(
+pub(crate) fn find_later_batch(
     segment: &[u8],
     position: BatchPosition,
     mut from: usize,
@@ -443,14 +447,17 @@ pub(crate) fn next_batch(
     segment: &[u8],
     position: BatchPosition,
     from: usize,
-) -> Option<(usize, Expected)> {
+) -> Option<(usize, ExpectedBatch)> {
     let mut at = from.next_multiple_of(8);
     while at + BATCH_HEADER_BYTES <= segment.len() {
         if u32_at(segment, at) == BATCH_MAGIC
             && let Some(header) =
                 read_header(&segment[at..], BatchPosition { offset: at as u64, ..position })
         {
-            return Some((at, Expected { sequence: header.sequence, chain: header.chain_before }));
+            return Some((
+                at,
+                ExpectedBatch { sequence: header.sequence, chain: header.chain_before },
+            ));
         }
         at += 8;
     }
@@ -463,7 +470,7 @@ mod tests {
 
     const POSITION: BatchPosition =
         BatchPosition { cluster_id: 1, member_id: 2, segment: 3, offset: 64 };
-    const EXPECTED: Expected = Expected { sequence: 9, chain: 77 };
+    const EXPECTED: ExpectedBatch = ExpectedBatch { sequence: 9, chain: 77 };
     const STATE: HardState = HardState { term: 5, vote: 1, commit: 12 };
 
     /// An entry with `index` bytes of data.
@@ -493,7 +500,8 @@ mod tests {
     fn batch_round_trips() {
         let (segment, chain_after) = segment_with_batch();
 
-        let Found::Batch { records, end, chain } = read_batch(&segment, POSITION, EXPECTED) else {
+        let BatchRead::Batch { records, end, chain } = read_batch(&segment, POSITION, EXPECTED)
+        else {
             panic!("the batch should be intact");
         };
 
@@ -510,14 +518,14 @@ mod tests {
         let elsewhere = [
             (BatchPosition { segment: 4, ..POSITION }, EXPECTED),
             (BatchPosition { member_id: 3, ..POSITION }, EXPECTED),
-            (POSITION, Expected { sequence: 8, ..EXPECTED }),
-            (POSITION, Expected { chain: 78, ..EXPECTED }),
+            (POSITION, ExpectedBatch { sequence: 8, ..EXPECTED }),
+            (POSITION, ExpectedBatch { chain: 78, ..EXPECTED }),
         ];
 
         for (position, expected) in elsewhere {
             let found = read_batch(&segment, position, expected);
             assert!(
-                matches!(found, Found::Corruption(Corruption { can_be_torn: false, .. })),
+                matches!(found, BatchRead::Corruption(Corruption { can_be_torn: false, .. })),
                 "{found:?}"
             );
         }
@@ -526,8 +534,8 @@ mod tests {
     #[test]
     fn later_batch_is_found_only_if_its_sequence_number_is_higher() {
         let (segment, _) = segment_with_batch();
-        assert_eq!(later_batch(&segment, POSITION, 0, EXPECTED.sequence - 1), Some(64));
-        assert_eq!(later_batch(&segment, POSITION, 0, EXPECTED.sequence), None);
+        assert_eq!(find_later_batch(&segment, POSITION, 0, EXPECTED.sequence - 1), Some(64));
+        assert_eq!(find_later_batch(&segment, POSITION, 0, EXPECTED.sequence), None);
     }
 
     #[test]
@@ -552,7 +560,7 @@ mod tests {
             write(&mut writer);
             writer.finish(position, 0);
 
-            let found = read_batch(&segment, position, Expected { sequence: 0, chain: 0 });
+            let found = read_batch(&segment, position, ExpectedBatch { sequence: 0, chain: 0 });
             assert!(format!("{found:?}").contains("out of range"), "{found:?}");
         }
     }

@@ -61,23 +61,23 @@ pub async fn find(disk: &dyn Disk, member_dir: &Path) -> Result<PathBuf, Storage
     Ok(recorded.map_or_else(|| member_dir.join("wal"), |location| location.wal_dir))
 }
 
-/// Selects the WAL directory that may be modified along with `member_dir`: `asked` if given,
+/// Selects the WAL directory that may be modified along with `member_dir`: `requested` if given,
 /// otherwise the recorded directory, otherwise the default inside `member_dir`. Modifies no files.
 ///
 /// # Errors
 ///
-/// Returns `WalElsewhere` if the member's WAL is not in `asked`, or `WalDirNotSpecified` if
-/// `member_dir` may be a copy and `asked` does not point to a WAL for it.
+/// Returns `WalElsewhere` if the member's WAL is not in `requested`, or `WalDirNotSpecified` if
+/// `member_dir` may be a copy and `requested` does not point to a WAL for it.
 pub async fn choose(
     disk: &dyn Disk,
     member_dir: &Path,
-    asked: Option<&Path>,
+    requested: Option<&Path>,
 ) -> Result<PathBuf, StorageError> {
-    let recorded = read_unless_replaced(disk, member_dir, asked).await?;
-    let inside = member_dir.join("wal");
-    let dir = match (asked, &recorded) {
-        (Some(dir), _) if !is_same(dir, &inside) => dir.to_path_buf(),
-        (Some(_), _) | (None, None) => inside.clone(),
+    let recorded = read_unless_replaced(disk, member_dir, requested).await?;
+    let default_dir = member_dir.join("wal");
+    let dir = match (requested, &recorded) {
+        (Some(dir), _) if !is_same(dir, &default_dir) => dir.to_path_buf(),
+        (Some(_), _) | (None, None) => default_dir.clone(),
         (None, Some(location)) if location.is_from(member_dir) => location.wal_dir.clone(),
         (None, Some(_)) => {
             return Err(StorageError::WalDirNotSpecified { path: member_dir.into() });
@@ -85,8 +85,8 @@ pub async fn choose(
     };
 
     // Don't create a second WAL while one exists elsewhere.
-    if dir != inside && Wal::exists(disk, &inside).await? {
-        return Err(StorageError::WalElsewhere { asked: dir, found: inside });
+    if dir != default_dir && Wal::exists(disk, &default_dir).await? {
+        return Err(StorageError::WalElsewhere { requested: dir, found: default_dir });
     }
     let Some(location) = recorded else { return Ok(dir) };
     if is_same(&location.wal_dir, &dir) {
@@ -97,7 +97,7 @@ pub async fn choose(
     // copied data directory, that WAL is the original's, so it is enough that `dir` has one too.
     if location.is_from(member_dir) {
         if Wal::exists(disk, &location.wal_dir).await? {
-            return Err(StorageError::WalElsewhere { asked: dir, found: location.wal_dir });
+            return Err(StorageError::WalElsewhere { requested: dir, found: location.wal_dir });
         }
     } else if !Wal::exists(disk, &dir).await? && Wal::exists(disk, &location.wal_dir).await? {
         return Err(StorageError::WalDirNotSpecified { path: member_dir.into() });
@@ -113,16 +113,16 @@ pub async fn choose(
 pub(crate) async fn locate(
     disk: &dyn Disk,
     member_dir: &Path,
-    asked: Option<&Path>,
+    requested: Option<&Path>,
 ) -> Result<WalDir, StorageError> {
-    let dir = choose(disk, member_dir, asked).await?;
-    let recorded = read_unless_replaced(disk, member_dir, asked).await?;
+    let dir = choose(disk, member_dir, requested).await?;
+    let recorded = read_unless_replaced(disk, member_dir, requested).await?;
 
     if dir == member_dir.join("wal") {
         directory::make_durable(disk, &dir).await?;
         let lock = directory::lock_without_file(disk, &dir).await?;
         if recorded.is_some() {
-            forget(disk, member_dir).await?;
+            remove_location(disk, member_dir).await?;
         }
         return Ok(WalDir { dir, is_separate: false, _lock: lock });
     }
@@ -186,14 +186,14 @@ fn is_same(one: &Path, other: &Path) -> bool {
     }
 }
 
-/// Like `read`, but ignores a corrupt `wal.location` if the directory `asked` holds a WAL. That
+/// Like `read`, but ignores a corrupt `wal.location` if the directory `requested` holds a WAL. That
 /// directory is then recorded as the WAL's location.
 async fn read_unless_replaced(
     disk: &dyn Disk,
     member_dir: &Path,
-    asked: Option<&Path>,
+    requested: Option<&Path>,
 ) -> Result<Option<Location>, StorageError> {
-    match (read(disk, member_dir).await, asked) {
+    match (read(disk, member_dir).await, requested) {
         (Err(StorageError::Corrupt { .. }), Some(dir)) if Wal::exists(disk, dir).await? => Ok(None),
         (recorded, _) => recorded,
     }
@@ -252,7 +252,7 @@ pub(crate) async fn write(
 }
 
 /// Durably removes `wal.location`, reverting to the default WAL directory.
-async fn forget(disk: &dyn Disk, member_dir: &Path) -> Result<(), StorageError> {
+async fn remove_location(disk: &dyn Disk, member_dir: &Path) -> Result<(), StorageError> {
     let path = member_dir.join(FILE_NAME);
     disk.remove(&path).await.context(&path, "removing")?;
     disk.sync_dir(member_dir).await.context(&path, "removing")
@@ -276,16 +276,16 @@ mod tests {
     }
 
     /// The WAL directory that a startup selects, given `--wal-dir`.
-    fn located(disk: &Arc<dyn Disk>, asked: Option<&str>) -> Result<PathBuf, String> {
-        let location = block_on(locate(&**disk, Path::new(MEMBER), asked.map(Path::new)));
+    fn located(disk: &Arc<dyn Disk>, requested: Option<&str>) -> Result<PathBuf, String> {
+        let location = block_on(locate(&**disk, Path::new(MEMBER), requested.map(Path::new)));
         location.map(|location| location.dir).map_err(|error| error.to_string())
     }
 
     fn make_log(disk: &Arc<dyn Disk>, dir: &str) {
         let metadata = WalMetadata { cluster_id: 1, member_id: 2 };
         let options = WalOptions::default();
-        let made = block_on(Wal::create(disk.clone(), Path::new(dir), metadata, options));
-        made.map(drop).unwrap();
+        let created = block_on(Wal::create(disk.clone(), Path::new(dir), metadata, options));
+        created.map(drop).unwrap();
     }
 
     #[test]
@@ -353,8 +353,8 @@ mod tests {
     fn copied_data_dir_requires_explicit_wal_dir() {
         for location in [OF_ANOTHER, WITHOUT_PATH] {
             let disk = disk_with(location);
-            for asked in [None, Some("/empty"), Some("/data/member/wal")] {
-                let rejected = located(&disk, asked).unwrap_err();
+            for requested in [None, Some("/empty"), Some("/data/member/wal")] {
+                let rejected = located(&disk, requested).unwrap_err();
                 // The error must not invite the operator to use the original's WAL.
                 assert!(!rejected.contains("/original"), "{rejected}");
             }
@@ -380,7 +380,7 @@ mod tests {
         block_on(disk.create(reserve)).unwrap();
 
         let copied = Some(Path::new("/copied"));
-        block_on(crate::DataDir::spend_reserves(&disk, Path::new("/data"), copied)).unwrap();
+        block_on(crate::DataDir::release_reserves(&disk, Path::new("/data"), copied)).unwrap();
         assert!(block_on(disk.exists(reserve)).unwrap());
     }
 }

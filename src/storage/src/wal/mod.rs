@@ -41,7 +41,7 @@ pub(crate) mod walk;
 use crate::directory;
 use crate::discard::{DiscardReason, discard};
 use crate::error::{IoContext, StorageError, is_full};
-use crate::wal::frame::{BatchPosition, BatchWriter, Expected};
+use crate::wal::frame::{BatchPosition, BatchWriter, ExpectedBatch};
 use crate::wal::replay::{Base, Replayed};
 use crate::wal::segment::{Extent, HEADER_BYTES, SegmentHeader, SegmentName, WalMetadata};
 use bytes::BytesMut;
@@ -116,7 +116,7 @@ pub struct WalState {
 pub struct WalBatch {
     /// The index and the term of a checkpoint that replaces the whole log. The checkpoint must
     /// already be durable.
-    pub restart: Option<(u64, u64)>,
+    pub reset_to: Option<(u64, u64)>,
     /// `None` if the HardState has not changed.
     pub hard_state: Option<HardState>,
     /// Consecutive entries. If the first overwrites an existing entry, all later entries are
@@ -138,7 +138,7 @@ impl Content {
     fn of(batches: &[WalBatch], last_index: u64, hard_state: HardState) -> Content {
         let mut content = Content { size: 0, last_index, hard_state };
         for batch in batches {
-            if let Some((index, _)) = batch.restart {
+            if let Some((index, _)) = batch.reset_to {
                 content.size += frame::reset_bytes();
                 content.last_index = index;
             }
@@ -168,7 +168,7 @@ impl Content {
         batches: &[WalBatch],
         buffer: &mut BytesMut,
         position: BatchPosition,
-        expected: Expected,
+        expected: ExpectedBatch,
     ) -> u32 {
         if self.size == 0 {
             return expected.chain;
@@ -176,7 +176,7 @@ impl Content {
         buffer.reserve(frame::batch_bytes(self.size));
         let mut writer = BatchWriter::new(buffer, expected.chain);
         for batch in batches {
-            if let Some((index, term)) = batch.restart {
+            if let Some((index, term)) = batch.reset_to {
                 writer.reset(index, term);
             }
             for entry in &batch.entries {
@@ -194,13 +194,13 @@ impl Content {
 
 /// Segments that no longer belong to the log and are still on disk.
 #[must_use]
-pub struct Detached {
+pub struct DetachedSegments {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     segments: Vec<PathBuf>,
 }
 
-impl Detached {
+impl DetachedSegments {
     /// Deletes the segments and returns their count. A crash may undo any of the deletions, which
     /// replay tolerates.
     ///
@@ -305,7 +305,7 @@ impl Wal {
         Wal::create_first_segment(disk, dir, metadata, name, options, batches).await
     }
 
-    /// Creates a log that replaces the one whose last segment is `newest`. `batch.restart` must be
+    /// Creates a log that replaces the one whose last segment is `newest`. `batch.reset_to` must be
     /// set. The new segment skips a sequence number, because replay treats all segments before a
     /// gap as released.
     pub(crate) async fn create_after(
@@ -316,7 +316,7 @@ impl Wal {
         options: WalOptions,
         batch: WalBatch,
     ) -> Result<Wal, StorageError> {
-        let (index, _) = batch.restart.expect("a replacement WAL starts with a reset");
+        let (index, _) = batch.reset_to.expect("a replacement WAL starts with a reset");
         let name = SegmentName { sequence: newest + 2, first_index: index + 1 };
         Wal::create_first_segment(disk, dir, metadata, name, options, &[batch]).await
     }
@@ -338,7 +338,7 @@ impl Wal {
         let position = header.first_position();
         let mut buffer = BytesMut::new();
         let chain =
-            content.encode(batches, &mut buffer, position, Expected { sequence: 0, chain: 0 });
+            content.encode(batches, &mut buffer, position, ExpectedBatch { sequence: 0, chain: 0 });
 
         let used = HEADER_BYTES + buffer.len() as u64;
         // With no previous segment, `next_bytes` gives the size of the first one.
@@ -404,13 +404,13 @@ impl Wal {
     ///
     /// # Errors
     ///
-    /// Fails like `replay_rest`, or if the WAL's tail can't be repaired.
-    pub async fn open_rest(
+    /// Fails like `replay_without_checkpoint`, or if the WAL's tail can't be repaired.
+    pub async fn open_without_checkpoint(
         disk: Arc<dyn Disk>,
         dir: &Path,
         options: WalOptions,
     ) -> Result<(Wal, WalState, Base), StorageError> {
-        let replayed = replay::replay_rest(&*disk, dir).await?;
+        let replayed = replay::replay_without_checkpoint(&*disk, dir).await?;
         let base = replayed.base;
         let (wal, state) = Wal::from_replayed(disk, dir, options, replayed).await?;
         Ok((wal, state, base))
@@ -471,9 +471,9 @@ impl Wal {
             return Ok(());
         }
 
-        self.make_space(frame::batch_bytes(content.size)).await?;
+        self.rotate_if_full(frame::batch_bytes(content.size)).await?;
         let position = self.position();
-        let expected = Expected { sequence: self.batch, chain: self.chain };
+        let expected = ExpectedBatch { sequence: self.batch, chain: self.chain };
         let chain = content.encode(batches, &mut self.buffer, position, expected);
         self.write(chain).await?;
 
@@ -495,7 +495,7 @@ impl Wal {
         hard_state: HardState,
     ) -> Result<(), StorageError> {
         let batch = WalBatch {
-            restart: Some((index, term)),
+            reset_to: Some((index, term)),
             hard_state: Some(hard_state),
             entries: Vec::new(),
         };
@@ -513,7 +513,7 @@ impl Wal {
         &mut self,
         base: (u64, u64),
         entries: Vec<Entry>,
-    ) -> Result<Detached, StorageError> {
+    ) -> Result<DetachedSegments, StorageError> {
         if self.in_doubt {
             return Err(StorageError::Poisoned { path: self.path.clone() });
         }
@@ -522,7 +522,7 @@ impl Wal {
         // A checkpoint contains only committed entries.
         let commit = self.hard_state.commit.max(base_index);
         let hard_state = Some(HardState { commit, ..self.hard_state });
-        let batch = WalBatch { restart: Some(base), hard_state, entries };
+        let batch = WalBatch { reset_to: Some(base), hard_state, entries };
 
         let disk = self.disk.clone();
         let newest = self.position().segment;
@@ -534,7 +534,7 @@ impl Wal {
 
         let old = std::mem::replace(self, Wal { written: self.written, ..created? });
         let segments = old.extents.into_iter().map(|extent| extent.path).collect();
-        Ok(Detached { disk: old.disk, dir: old.dir, segments })
+        Ok(DetachedSegments { disk: old.disk, dir: old.dir, segments })
     }
 
     /// The durable length and the checksum of each segment, oldest first.
@@ -570,7 +570,7 @@ impl Wal {
     }
 
     /// Like `release`, but leaves the deletion to the caller, so that it does not delay appends.
-    pub fn detach(&mut self, up_to: u64) -> Detached {
+    pub fn detach(&mut self, up_to: u64) -> DetachedSegments {
         self.released = self.released.max(up_to);
 
         // The oldest segment can be removed if the next one starts at or before this index. The
@@ -584,7 +584,7 @@ impl Wal {
             self.segments.pop_front();
             self.extents.pop_front();
         }
-        Detached { disk: self.disk.clone(), dir: self.dir.clone(), segments }
+        DetachedSegments { disk: self.disk.clone(), dir: self.dir.clone(), segments }
     }
 
     /// The size of the next segment, unless a batch requires a larger one.
@@ -639,7 +639,7 @@ impl Wal {
     }
 
     /// Begins a new segment if a batch of `size` bytes does not fit into this one.
-    async fn make_space(&mut self, size: usize) -> Result<(), StorageError> {
+    async fn rotate_if_full(&mut self, size: usize) -> Result<(), StorageError> {
         let size = size as u64;
         // A batch that failed on a full disk may be partially written, so the only valid next write
         // to this segment is a retry of that batch.
@@ -716,7 +716,7 @@ impl Wal {
             }
             Err(source) => {
                 let path = self.path.clone();
-                return Err(StorageError::Io { path, doing: "writing and syncing", source });
+                return Err(StorageError::Io { path, action: "writing and syncing", source });
             }
         }
 

@@ -4,7 +4,7 @@
 use crate::directory::TEMPORARY;
 use crate::discard::{DiscardReason, discard};
 use crate::error::{IoContext, StorageError, is_full};
-use crate::wal::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
+use crate::wal::frame::{self, BatchPosition, BatchRead, Corruption, ExpectedBatch, Record};
 use crate::wal::segment::{self, Extent, HEADER_BYTES, Segment, SegmentName, WalMetadata};
 use detcd_env::{Disk, File};
 use detcd_raft::{Entry, HardState};
@@ -76,7 +76,10 @@ pub async fn replay(disk: &dyn Disk, dir: &Path, after: u64) -> Result<Replayed,
 /// # Errors
 ///
 /// Fails like `replay`, except that the log may start at any index.
-pub async fn replay_rest(disk: &dyn Disk, dir: &Path) -> Result<Replayed, StorageError> {
+pub async fn replay_without_checkpoint(
+    disk: &dyn Disk,
+    dir: &Path,
+) -> Result<Replayed, StorageError> {
     read(disk, dir, None, 0).await
 }
 
@@ -207,7 +210,7 @@ struct Reader {
     last_index: u64,
     term_at_checkpoint: Option<u64>,
     base: Base,
-    expected: Expected,
+    expected: ExpectedBatch,
     repaired: Option<String>,
     extents: VecDeque<Extent>,
 }
@@ -226,7 +229,7 @@ impl Reader {
             last_index: index,
             term_at_checkpoint: None,
             base: Base { index, term: if index == 0 { Some(0) } else { None } },
-            expected: Expected { sequence: header.batch, chain: header.chain },
+            expected: ExpectedBatch { sequence: header.batch, chain: header.chain },
             repaired: None,
             extents: VecDeque::new(),
         }
@@ -258,16 +261,16 @@ impl Reader {
         let mut last_batch = HEADER_BYTES as usize;
         let corruption = loop {
             match frame::read_batch(&segment.bytes, position, self.expected) {
-                Found::Batch { records, end, chain } => {
+                BatchRead::Batch { records, end, chain } => {
                     for record in records {
                         self.apply(record);
                     }
                     last_batch = position.offset as usize;
                     position.offset = end as u64;
-                    self.expected = Expected { sequence: self.expected.sequence + 1, chain };
+                    self.expected = ExpectedBatch { sequence: self.expected.sequence + 1, chain };
                 }
-                Found::Nothing => break None,
-                Found::Corruption(corruption) => break Some(corruption),
+                BatchRead::Nothing => break None,
+                BatchRead::Corruption(corruption) => break Some(corruption),
             }
         };
 
@@ -483,7 +486,7 @@ pub(crate) fn classify_end(
     }
 
     // A later batch proves that this one was synced, so it can't be torn.
-    if let Some(later) = frame::later_batch(bytes, position, offset, sequence) {
+    if let Some(later) = frame::find_later_batch(bytes, position, offset, sequence) {
         let detail = format!("a batch that was synced later exists at byte {later}");
         return Err(StorageError::corrupt(path, position.offset, detail));
     }
@@ -515,7 +518,7 @@ pub(crate) async fn repair(
 
     let Tail { path, file, offset, last_batch, .. } = &replayed.tail;
     let (_, length) = replayed.segments.back_mut().expect("a log has at least one segment");
-    *length = clear_from(disk, dir, &**file, *offset..*length).await.context(path, "repairing")?;
+    *length = zero_from(disk, dir, &**file, *offset..*length).await.context(path, "repairing")?;
     // Write the last batch again, so that the fsync covers it even if its pages are marked clean.
     file.write_at(*offset - last_batch.len() as u64, last_batch)
         .await
@@ -525,7 +528,7 @@ pub(crate) async fn repair(
 
 /// Zeroes a segment's unused tail, including regions that read as zeros from the page cache but
 /// hold a torn batch on disk. Returns the segment's length.
-async fn clear_from(
+async fn zero_from(
     disk: &dyn Disk,
     dir: &Path,
     file: &dyn File,

@@ -193,11 +193,13 @@ pub(crate) async fn create(
         }
     };
 
-    disk.rename(&temporary, &path).await.map_err(|error| StorageError::naming(&path, error))?;
+    disk.rename(&temporary, &path)
+        .await
+        .map_err(|error| StorageError::from_rename(&path, error))?;
 
     // The segment has been renamed, so even a full disk is not a transient error here.
     if let Err(source) = disk.sync_dir(dir).await {
-        return Err(StorageError::Io { path, doing: "naming", source });
+        return Err(StorageError::Io { path, action: "naming", source });
     }
     Ok((path, file))
 }

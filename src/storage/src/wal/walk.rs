@@ -2,7 +2,7 @@
 //! Stops at the first corruption.
 
 use crate::error::StorageError;
-use crate::wal::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
+use crate::wal::frame::{self, BatchPosition, BatchRead, Corruption, ExpectedBatch, Record};
 use crate::wal::replay::{classify_end, find_segments};
 use crate::wal::segment::{self, Segment, SegmentHeader};
 use detcd_env::Disk;
@@ -30,8 +30,8 @@ pub struct End {
     pub torn: Option<&'static str>,
 }
 
-/// Calls `each` for every segment and record, without modifying any files. Returns the end of the
-/// log, or `None` if `each` stopped the walk.
+/// Calls `visit` for every segment and record, without modifying any files. Returns the end of the
+/// log, or `None` if `visit` stopped the walk.
 ///
 /// # Errors
 ///
@@ -39,15 +39,15 @@ pub struct End {
 pub async fn walk(
     disk: &dyn Disk,
     dir: &Path,
-    mut each: impl FnMut(Step) -> ControlFlow<()>,
+    mut visit: impl FnMut(Step) -> ControlFlow<()>,
 ) -> Result<Option<End>, StorageError> {
     // Ignore released segments that reappeared after a power failure.
     let (names, _leftovers) = find_segments(disk, dir, u64::MAX).await?;
-    let mut expected: Option<Expected> = None;
+    let mut expected: Option<ExpectedBatch> = None;
     for (position, name) in names.iter().enumerate() {
         let segment = segment::read_only(disk, dir, *name).await?;
         let header = &segment.header;
-        let begin = Expected { sequence: header.batch, chain: header.chain };
+        let begin = ExpectedBatch { sequence: header.batch, chain: header.chain };
         if let Some(expected) = expected
             && expected != begin
         {
@@ -56,12 +56,12 @@ pub async fn walk(
                 format!("segment does not follow batch {sequence} of the previous segment");
             return Err(StorageError::corrupt(&segment.path, 0, detail));
         }
-        if each(Step::Segment(header)).is_break() {
+        if visit(Step::Segment(header)).is_break() {
             return Ok(None);
         }
 
         let mut cursor = Cursor { position: header.first_position(), expected: begin };
-        let corruption = match cursor.read(&segment, &mut each) {
+        let corruption = match cursor.read(&segment, &mut visit) {
             ControlFlow::Continue(corruption) => corruption,
             ControlFlow::Break(()) => return Ok(None),
         };
@@ -90,7 +90,7 @@ pub async fn walk(
 /// The position where the next batch of a segment is expected.
 struct Cursor {
     position: BatchPosition,
-    expected: Expected,
+    expected: ExpectedBatch,
 }
 
 impl Cursor {
@@ -98,21 +98,23 @@ impl Cursor {
     fn read(
         &mut self,
         segment: &Segment,
-        each: &mut impl FnMut(Step) -> ControlFlow<()>,
+        visit: &mut impl FnMut(Step) -> ControlFlow<()>,
     ) -> ControlFlow<(), Option<Corruption>> {
         loop {
             let offset = self.position.offset;
             let batch = self.expected.sequence;
             match frame::read_batch(&segment.bytes, self.position, self.expected) {
-                Found::Batch { records, end, chain } => {
+                BatchRead::Batch { records, end, chain } => {
                     for record in records {
-                        each(Step::Record { segment: &segment.header, offset, batch, record })?;
+                        visit(Step::Record { segment: &segment.header, offset, batch, record })?;
                     }
                     self.position.offset = end as u64;
-                    self.expected = Expected { sequence: batch + 1, chain };
+                    self.expected = ExpectedBatch { sequence: batch + 1, chain };
                 }
-                Found::Nothing => return ControlFlow::Continue(None),
-                Found::Corruption(corruption) => return ControlFlow::Continue(Some(corruption)),
+                BatchRead::Nothing => return ControlFlow::Continue(None),
+                BatchRead::Corruption(corruption) => {
+                    return ControlFlow::Continue(Some(corruption));
+                }
             }
         }
     }

@@ -124,7 +124,7 @@ fn with_adjacent(long: &Periods, waits: &[Wait]) -> Periods {
     let adjacent = waits.iter().filter(|Wait { period, .. }| {
         long.overlaps(&(period.start.saturating_sub(SECOND / 10)..period.end + SECOND / 10))
     });
-    periods(adjacent).bridged(SECOND)
+    periods(adjacent).merge_within(SECOND)
 }
 
 /// The durations of the finished syncs among `waits`, in ascending order.
@@ -139,7 +139,7 @@ fn sync_times_us(waits: &[Wait]) -> Vec<u64> {
 /// seconds is considered slow, not stalled.
 fn stalls(waits: &[Wait]) -> Periods {
     let mut long = Vec::new();
-    for episode in periods(waits).bridged(SLOW_GAP_US).iter() {
+    for episode in periods(waits).merge_within(SLOW_GAP_US).iter() {
         let waits = during(waits, &episode);
         let syncs = sync_times_us(waits);
         let usual_us = if syncs.len() >= SLOW_SYNCS_MIN { syncs[syncs.len() / 2] } else { 0 };
@@ -170,7 +170,7 @@ fn slow_syncs(evidence: &Evidence, member: usize, waits: &[Wait]) -> Vec<Cause> 
     let slow = waits.iter().filter(|wait| wait.is_finished || length_us(&wait.period) >= SECOND);
 
     let mut causes = Vec::new();
-    for period in periods(slow).bridged(SLOW_GAP_US).iter() {
+    for period in periods(slow).merge_within(SLOW_GAP_US).iter() {
         let syncs = sync_times_us(during(waits, &period));
         let total_us: u64 = syncs.iter().sum();
         if total_us < SLOW_TOTAL_US {

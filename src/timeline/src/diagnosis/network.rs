@@ -69,7 +69,8 @@ fn take_unreliable_links(
         failure.kind != CauseKind::Rejected && failure.to - failure.from < LOSS_GAP_US
     };
     let symptoms = link_failures.iter().filter(|failure| is_short(failure)).chain(delays.iter());
-    let episodes = Periods::of(symptoms.map(|cause| cause.from..cause.to)).bridged(LOSS_GAP_US);
+    let episodes =
+        Periods::of(symptoms.map(|cause| cause.from..cause.to)).merge_within(LOSS_GAP_US);
 
     let mut causes = Vec::new();
     for mut period in episodes.iter() {
@@ -111,7 +112,7 @@ fn take_unreliable_links(
 fn delays(links: &[Link], evidence: &Evidence) -> Vec<Cause> {
     let trips: Vec<Vec<Period>> = links.iter().map(Link::slow_round_trips).collect();
     let mut causes = Vec::new();
-    for mut period in Periods::of(trips.concat()).bridged(SLOW_GAP_US).iter() {
+    for mut period in Periods::of(trips.concat()).merge_within(SLOW_GAP_US).iter() {
         let mut ends = Vec::new();
         let mut lengths = Vec::new();
         let mut is_repeated = false;

@@ -217,7 +217,7 @@ fn one_stalled_disk_is_reported_and_two_stop_the_writes() {
 #[test]
 fn a_window_shows_the_leader_and_the_faults_that_began_before_it() {
     let mut observations = observe([Process::new(0, 0..=90).stalls(10..=90)]);
-    observations.keep(EPOCH + 60 * SECOND..=u64::MAX);
+    observations.retain_window(EPOCH + 60 * SECOND..=u64::MAX);
 
     assert_eq!(causes(&observations), ["the disk of m0 is stalled for at least 30.00 s so far"]);
     let timeline = build_timeline(&merge(&observations, &diagnose(&observations)));

@@ -81,7 +81,7 @@ impl Observations {
     }
 
     /// Drops the lines outside a window.
-    pub fn keep(&mut self, window: RangeInclusive<WallMicros>) {
+    pub fn retain_window(&mut self, window: RangeInclusive<WallMicros>) {
         // Fetch failures describe only the end of the recordings, so they do not apply to an
         // earlier window.
         if *window.end() < self.end() {

@@ -73,11 +73,11 @@ impl Observations {
         for operation in &history.operations {
             // Ignore writes sent before `from`, since they may have been committed before the
             // interval began.
-            if operation.called >= from_ns
+            if operation.called_at >= from_ns
                 && members.contains(&operation.member)
                 && is_acknowledged_write(operation)
             {
-                let returned_ns = operation.returned.min(to_ns);
+                let returned_ns = operation.returned_at.min(to_ns);
                 longest_ns = longest_ns.max(returned_ns - last_write_ns);
                 last_write_ns = returned_ns;
             }
@@ -125,9 +125,9 @@ async fn run_client(number: usize, urls: &[String], seed: u64, observations: &Ob
 
     while !observations.stop.load(Ordering::Relaxed) {
         let request = generator.request();
-        let called = observations.now_ns();
+        let called_at = observations.now_ns();
         let response = tokio::time::timeout(CALL_TIMEOUT, wire::send(&mut kv, &request)).await;
-        let returned = observations.now_ns();
+        let returned_at = observations.now_ns();
 
         let outcome = match response {
             Ok(Ok(reply)) => {
@@ -138,7 +138,7 @@ async fn run_client(number: usize, urls: &[String], seed: u64, observations: &Ob
             Err(_) => Outcome::Unknown("given up".to_string()),
         };
         let has_failed = matches!(outcome, Outcome::Failed(_) | Outcome::Unknown(_));
-        observations.record(Operation { client, member, request, called, returned, outcome });
+        observations.record(Operation { client, member, request, called_at, returned_at, outcome });
 
         if has_failed {
             // Reconnect, since the old connection may not retransmit until seconds after the

@@ -4,7 +4,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use detcd_env::RealDisk;
 use detcd_proto::raftpb::peer_client::PeerClient;
 use detcd_proto::raftpb::{PeerHeader, StateHashRequest};
-use detcd_storage::{Replayed, WalMetadata, replay_rest};
+use detcd_storage::{Replayed, WalMetadata, replay_without_checkpoint};
 use futures::executor::block_on;
 use harness::{Cluster, Run, binary, http};
 use serde_json::{Value, json};
@@ -48,7 +48,9 @@ impl Release {
         let dir = &cluster.members[0].dir;
         unpack(tarball, dir);
         Command::new(&self.detcdutl).args(["verify", "--data-dir"]).arg(dir).run_ok();
-        let log = block_on(replay_rest(&RealDisk::blocking(), &dir.join("member/wal"))).unwrap();
+        let log =
+            block_on(replay_without_checkpoint(&RealDisk::blocking(), &dir.join("member/wal")))
+                .unwrap();
 
         start(&mut cluster);
         let mut state = contents(&cluster.members[0].client_url);

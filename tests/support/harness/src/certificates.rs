@@ -34,7 +34,7 @@ impl Certificates {
     /// # Errors
     /// Same as `new`.
     pub fn valid_for(time: Option<Duration>) -> Result<Certificates, Box<dyn Error>> {
-        Certificates::make(&["localhost", "127.0.0.1"], time)
+        Certificates::generate(&["localhost", "127.0.0.1"], time)
     }
 
     /// Like `new`, with a certificate for these host names and addresses.
@@ -42,7 +42,7 @@ impl Certificates {
     /// # Errors
     /// Same as `new`.
     pub fn for_hosts(hosts: &[&str]) -> Result<Certificates, Box<dyn Error>> {
-        Certificates::make(hosts, None)
+        Certificates::generate(hosts, None)
     }
 
     /// Like `for_hosts`, with a certificate that expires now.
@@ -50,10 +50,10 @@ impl Certificates {
     /// # Errors
     /// Same as `new`.
     pub fn expired_for_hosts(hosts: &[&str]) -> Result<Certificates, Box<dyn Error>> {
-        Certificates::make(hosts, Some(Duration::ZERO))
+        Certificates::generate(hosts, Some(Duration::ZERO))
     }
 
-    fn make(hosts: &[&str], time: Option<Duration>) -> Result<Certificates, Box<dyn Error>> {
+    fn generate(hosts: &[&str], time: Option<Duration>) -> Result<Certificates, Box<dyn Error>> {
         let certificates = Certificates { dir: scratch_dir("certificates")? };
 
         let mut ca = CertificateParams::default();

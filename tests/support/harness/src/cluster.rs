@@ -310,8 +310,8 @@ impl Cluster {
             let exited = child.try_wait()?;
             if exited.is_some() || begin.elapsed() > limit {
                 let tail = last_lines(&self.log(index)?, 20);
-                let why = format!("member {index} is not ready ({exited:?}):\n{tail}");
-                return Err(io::Error::other(why));
+                let reason = format!("member {index} is not ready ({exited:?}):\n{tail}");
+                return Err(io::Error::other(reason));
             }
             std::thread::sleep(Duration::from_millis(10));
         }

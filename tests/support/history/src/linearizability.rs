@@ -82,12 +82,12 @@ pub fn settle(history: &History) -> Result<Option<History>, Violation> {
     }
 
     let mut settled = history.clone();
-    let end = history.operations.iter().map(|o| o.returned).max().unwrap_or(0);
+    let end = history.operations.iter().map(|o| o.returned_at).max().unwrap_or(0);
     for (revision, i) in replay.filled.iter().rev() {
         let operation = &mut settled.operations[*i];
         replay.model.undo_to(revision - 1);
         operation.outcome = Outcome::Done(replay.model.apply(&operation.request));
-        operation.returned = end;
+        operation.returned_at = end;
     }
 
     settled.operations.retain(|o| !matches!(o.outcome, Outcome::Unknown(_)));
@@ -184,7 +184,7 @@ impl<'a> Replay<'a> {
             }
         }
 
-        replay.unknown.sort_by_key(|i| (operations[*i].called, *i));
+        replay.unknown.sort_by_key(|i| (operations[*i].called_at, *i));
         replay.set_deadlines();
         Ok(replay)
     }
@@ -251,9 +251,9 @@ impl<'a> Replay<'a> {
 
         // The last writes may have been seen only by watchers. Each of these must be a write of
         // unknown outcome.
-        let most = self.highest + self.unknown.len() as i64;
+        let revision_max = self.highest + self.unknown.len() as i64;
         for event in deliveries.flat_map(|d| &d.events) {
-            if event.revision <= most {
+            if event.revision <= revision_max {
                 self.highest = self.highest.max(event.revision);
             }
             if self.writes.contains_key(&event.revision) {
@@ -274,7 +274,7 @@ impl<'a> Replay<'a> {
             let write = self.writes.get(&revision).into_iter();
             let reads = self.reads.get(&revision).into_iter().flatten();
             for i in write.chain(reads) {
-                earliest = earliest.min(self.operations[*i].returned);
+                earliest = earliest.min(self.operations[*i].returned_at);
             }
             self.deadlines.insert(revision, earliest);
         }
@@ -394,7 +394,7 @@ impl<'a> Replay<'a> {
         let mut candidates: Vec<usize> = Vec::new();
         for i in &self.unknown {
             let operation = &self.operations[*i];
-            if operation.called > deadline || used.contains(i) {
+            if operation.called_at > deadline || used.contains(i) {
                 continue;
             }
 
@@ -478,18 +478,18 @@ impl<'a> Replay<'a> {
             let Outcome::Done(reply) = &operation.outcome else { continue };
             let place =
                 Place { revision: reply.revision, is_read: !reply.body.wrote(), operation: i };
-            returns.push(Moment { at: operation.returned, place });
+            returns.push(Moment { at: operation.returned_at, place });
 
             // A serializable read may see an older state, but none from the future.
             if !matches!(&operation.request, Request::Range(range) if range.serializable) {
-                calls.push(Moment { at: operation.called, place });
+                calls.push(Moment { at: operation.called_at, place });
             }
         }
 
         // A write of unknown outcome has a call, but no return.
         for (&revision, &i) in &self.filled {
             let place = Place { revision, is_read: false, operation: i };
-            calls.push(Moment { at: self.operations[i].called, place });
+            calls.push(Moment { at: self.operations[i].called_at, place });
         }
         calls.sort_unstable();
         returns.sort_unstable();
@@ -497,8 +497,8 @@ impl<'a> Replay<'a> {
         let mut returns = returns.iter().peekable();
         let mut highest_returned: Option<Place> = None;
         for call in calls {
-            while let Some(returned) = returns.next_if(|returned| returned.at < call.at) {
-                highest_returned = highest_returned.max(Some(returned.place));
+            while let Some(earlier) = returns.next_if(|earlier| earlier.at < call.at) {
+                highest_returned = highest_returned.max(Some(earlier.place));
             }
 
             if let Some(other) = highest_returned
@@ -520,7 +520,7 @@ impl<'a> Replay<'a> {
     fn violation(&self, i: usize, text: &str) -> Violation {
         let operation = &self.operations[i];
         let text = format!("{}: {text}", describe(i, operation));
-        Violation::new(Guarantee::Linearizability, Some(operation.returned), text)
+        Violation::new(Guarantee::Linearizability, Some(operation.returned_at), text)
     }
 }
 
@@ -529,8 +529,8 @@ fn describe(i: usize, operation: &Operation) -> String {
         "operation {i} of client {} at member {} ({:?} to {:?}) {:?} -> {:?}",
         operation.client,
         operation.member,
-        Duration::from_nanos(operation.called),
-        Duration::from_nanos(operation.returned),
+        Duration::from_nanos(operation.called_at),
+        Duration::from_nanos(operation.returned_at),
         operation.request,
         operation.outcome
     )

@@ -37,10 +37,10 @@ pub struct Operation {
     /// The request sent.
     pub request: Request,
     /// The time of the call, in nanoseconds since the run began.
-    pub called: Nanos,
+    pub called_at: Nanos,
     /// The time at which the client learned the outcome. If that is unknown, the time at which the
     /// client gave up.
-    pub returned: Nanos,
+    pub returned_at: Nanos,
     /// The outcome observed by the client.
     pub outcome: Outcome,
 }
@@ -58,7 +58,7 @@ impl History {
     /// Adds an operation. Panics if it returned before it was called.
     pub fn push(&mut self, operation: Operation) {
         assert!(
-            operation.called <= operation.returned,
+            operation.called_at <= operation.returned_at,
             "an operation returned before it was called: {operation:?}"
         );
         self.operations.push(operation);
@@ -86,8 +86,8 @@ impl History {
         let seen = deliveries.flat_map(|delivery| &delivery.events).map(|event| event.revision);
         // Each unexplained revision requires a write with an unknown outcome, so the operation
         // count is an upper bound.
-        let most = highest + self.operations.len() as i64;
-        highest = seen.filter(|revision| *revision <= most).fold(highest, i64::max);
+        let revision_max = highest + self.operations.len() as i64;
+        highest = seen.filter(|revision| *revision <= revision_max).fold(highest, i64::max);
 
         (2..=highest).filter(|r| !explained.contains(r)).collect()
     }

@@ -56,8 +56,8 @@ fn operation(operation: &Operation) -> Option<Value> {
     };
     Some(json!({
         "client": operation.client,
-        "called": operation.called,
-        "returned": operation.returned,
+        "called": operation.called_at,
+        "returned": operation.returned_at,
         "request": operation.request,
         "reply": reply,
     }))
@@ -82,7 +82,7 @@ fn falsify(history: &History, model: &Model, seed: u64) -> Option<History> {
         }
 
         let wrong = if is_stale {
-            stale_reply(history, model, range, operation.called)
+            stale_reply(history, model, range, operation.called_at)
         } else {
             without_keys(reply)
         };
@@ -96,14 +96,15 @@ fn falsify(history: &History, model: &Model, seed: u64) -> Option<History> {
     falsified.operations[index].outcome = Outcome::Done(reply);
 
     // Later requests can't make the read correct, and would only cost the checker time.
-    let returned = falsified.operations[index].returned;
-    falsified.operations.retain(|operation| operation.called <= returned);
+    let returned_at = falsified.operations[index].returned_at;
+    falsified.operations.retain(|operation| operation.called_at <= returned_at);
     Some(falsified)
 }
 
-/// A response that lacks the last write acknowledged before `called`. `None` without such a write.
-fn stale_reply(history: &History, model: &Model, range: &Range, called: Nanos) -> Option<Reply> {
-    let earlier = history.operations.iter().filter(|operation| operation.returned < called);
+/// A response that lacks the last write acknowledged before `called_at`. `None` without such a
+/// write.
+fn stale_reply(history: &History, model: &Model, range: &Range, called_at: Nanos) -> Option<Reply> {
+    let earlier = history.operations.iter().filter(|operation| operation.returned_at < called_at);
     let written = earlier.filter_map(|operation| match &operation.outcome {
         Outcome::Done(reply) if reply.body.wrote() => Some(reply.revision),
         _ => None,

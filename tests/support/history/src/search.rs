@@ -68,7 +68,7 @@ impl Search<'_> {
 
         let horizon = self.horizon();
         for i in 0..self.operations.len() {
-            if self.done[i] || self.operations[i].called > horizon {
+            if self.done[i] || self.operations[i].called_at > horizon {
                 continue;
             }
 
@@ -97,7 +97,7 @@ impl Search<'_> {
     fn horizon(&self) -> Nanos {
         let left = self.operations.iter().zip(&self.done).filter(|(_, done)| !**done);
         let known = left.filter(|(o, _)| matches!(o.outcome, Outcome::Done(_)));
-        known.map(|(o, _)| o.returned).min().unwrap_or(Nanos::MAX)
+        known.map(|(o, _)| o.returned_at).min().unwrap_or(Nanos::MAX)
     }
 }
 
@@ -133,8 +133,8 @@ mod tests {
         let mut model = Model::default();
         let mut operations = Vec::new();
         for (at, client, request) in effects {
-            let called = at - rng.random_range(0..60);
-            let returned = at + rng.random_range(0..60);
+            let called_at = at - rng.random_range(0..60);
+            let returned_at = at + rng.random_range(0..60);
             let outcome = if rng.random_bool(0.15) {
                 if rng.random_bool(0.5) {
                     model.apply(&request);
@@ -143,10 +143,17 @@ mod tests {
             } else {
                 Outcome::Done(model.apply(&request))
             };
-            operations.push(Operation { client, member: 0, request, called, returned, outcome });
+            operations.push(Operation {
+                client,
+                member: 0,
+                request,
+                called_at,
+                returned_at,
+                outcome,
+            });
         }
 
-        operations.sort_by_key(|o| o.returned);
+        operations.sort_by_key(|o| o.returned_at);
         History { operations, ..History::default() }
     }
 
@@ -161,13 +168,13 @@ mod tests {
                 history.operations[j].outcome = outcome;
             }
             1 => {
-                let late = history.operations[i].returned + 200;
-                history.operations[j].called += late;
-                history.operations[j].returned += late;
+                let late = history.operations[i].returned_at + 200;
+                history.operations[j].called_at += late;
+                history.operations[j].returned_at += late;
             }
             _ => drop(history.operations.remove(i)),
         }
-        history.operations.sort_by_key(|o| o.returned);
+        history.operations.sort_by_key(|o| o.returned_at);
     }
 
     #[test]

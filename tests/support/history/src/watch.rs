@@ -37,8 +37,8 @@ pub fn check(model: &Model, stream: &Stream) -> Result<(), Violation> {
 }
 
 fn broken(stream: &Stream, guarantee: Guarantee, at: Option<Nanos>, text: &str) -> Violation {
-    let who = format!("watcher {} at member {}", stream.client, stream.member);
-    Violation::new(guarantee, at, format!("{who}: {text}"))
+    let watcher = format!("watcher {} at member {}", stream.client, stream.member);
+    Violation::new(guarantee, at, format!("{watcher}: {text}"))
 }
 
 /// Runs the checks that need no model: ordering, duplicates, split revisions, and events already
@@ -147,8 +147,8 @@ fn explain_missing(stream: &Stream, delivered: &[&WatchEvent], due: &WatchEvent)
     }
 
     let text = format!("{due:?} was never delivered");
-    let shown: BTreeSet<i64> = delivered.iter().map(|event| event.revision).collect();
-    if shown.contains(&due.revision) {
+    let delivered_revisions: BTreeSet<i64> = delivered.iter().map(|event| event.revision).collect();
+    if delivered_revisions.contains(&due.revision) {
         return broken(stream, Guarantee::Atomic, None, &text);
     }
 
@@ -159,7 +159,7 @@ fn explain_missing(stream: &Stream, delivered: &[&WatchEvent], due: &WatchEvent)
         return broken(stream, Guarantee::Bookmarkable, Some(at), &text);
     }
 
-    if shown.first().is_some_and(|first| due.revision < *first) {
+    if delivered_revisions.first().is_some_and(|first| due.revision < *first) {
         return broken(stream, Guarantee::Resumable, None, &text);
     }
     broken(stream, Guarantee::Reliable, None, &text)

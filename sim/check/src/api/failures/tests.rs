@@ -15,7 +15,7 @@ use std::ops::Range;
 
 /// Three members, led by the first, after ten fault-free seconds.
 fn healthy_cluster() -> Ledger {
-    let plan = Plan { options: Options::shipped(3), ..Plan::idle(1) };
+    let plan = Plan { options: Options::production(3), ..Plan::idle(1) };
     let mut ledger = Ledger::new(Timing::of(&plan), 3, 3);
     ledger.end(Cause::Down, ALL);
     ledger.end(Cause::OldBuild, ALL);
@@ -28,8 +28,8 @@ fn healthy_cluster() -> Ledger {
 fn context(member: usize, secs: Range<u64>) -> Context {
     Context {
         member,
-        called: secs.start * SECOND,
-        returned: Some(secs.end * SECOND),
+        called_at: secs.start * SECOND,
+        returned_at: Some(secs.end * SECOND),
         ..Context::default()
     }
 }
@@ -37,7 +37,7 @@ fn context(member: usize, secs: Range<u64>) -> Context {
 /// Whether the checker accepts a read that failed with `error`, given the faults in `ledger`.
 fn is_tolerated(ledger: &mut Ledger, context: Context, error: &str) -> bool {
     ledger.advance(60 * SECOND);
-    let options = Options::shipped(3);
+    let options = Options::production(3);
     let outcome = Some(Err((tonic::Code::Unknown, error.to_string())));
     let calls = vec![Call { context, request: requests::get("a"), outcome }];
     let history = History { calls, limits: Limits::of(&options), ..History::default() };
@@ -187,7 +187,7 @@ fn may_wait_behind(lost_writes: usize, request: Request) -> bool {
     }
     calls.push(Call { context: context(2, 15..16), request, outcome });
 
-    let options = Options { pending_max: 16, ..Options::shipped(3) };
+    let options = Options { pending_max: 16, ..Options::production(3) };
     let history = History { calls, limits: Limits::of(&options), ..History::default() };
     super::check(&options, &history, &ledger.conditions, &mut Coverage::default()).is_ok()
 }

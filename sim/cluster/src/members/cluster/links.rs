@@ -33,7 +33,7 @@ impl Cluster {
     /// The links between a member and all others, in one direction or both.
     pub fn links_around(&self, member: usize, direction: Direction) -> Vec<Link> {
         let mut pairs = Vec::new();
-        for other in (0..self.members()).filter(|other| *other != member) {
+        for other in (0..self.slot_count()).filter(|other| *other != member) {
             if direction != Direction::In {
                 pairs.push((member, other));
             }

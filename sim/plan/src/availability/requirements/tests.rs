@@ -15,7 +15,7 @@ fn with_cuts(members: usize, cuts: &[(usize, usize)]) -> Degradation {
 }
 
 fn last_period(condition: &Degradation) -> Option<Period> {
-    requirements(condition, &Options::shipped(condition.disks.len()))?.pop()
+    requirements(condition, &Options::production(condition.disks.len()))?.pop()
 }
 
 /// The maximum number of leader changes in the last period, and the acceptable final leaders.
@@ -94,7 +94,7 @@ fn the_bounds_count_the_slowest_working_disk_and_the_slowest_link() {
     let delay = Some(Delay { links: vec![(1, 2)], ms: 100 });
     let condition = Degradation { delay, ..with_disks(&[Healthy, SlowMs(500), Frozen]) };
 
-    let bounds = Bounds::of(&condition, &Options { election_ms: 900, ..Options::shipped(3) });
+    let bounds = Bounds::of(&condition, &Options { election_ms: 900, ..Options::production(3) });
 
     // T is 1,000 ms (900 ms on a slow clock), S is 500 ms and D is 100 ms.
     assert_eq!(bounds.election_ms, 6_000 + 5_000 + 1_000);

@@ -36,8 +36,8 @@ pub(super) fn scale_down(threshold: &Threshold) -> usize {
         "log/segment-records-max" => SEGMENT_RECORDS as usize,
         "checkpoint/small-bytes" | "reclaim/garbage-bytes-min" => SMALL_FILE_BYTES as usize,
         "block-cache/budget-bytes" | "wal/kept-buffer-bytes" => BUFFER_BYTES as usize,
-        "data-file/scan-bytes" | "restore/parts-ahead" => threshold.least,
-        _ => threshold.shipped,
+        "data-file/scan-bytes" | "restore/parts-ahead" => threshold.min,
+        _ => threshold.production,
     }
 }
 

@@ -125,7 +125,7 @@ pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
     }
     print_preview(&undo, &args);
     report_unmatched_arguments(&undo, &args)?;
-    if undo.is_of_other_history {
+    if undo.is_from_other_history {
         println!("{OTHER_HISTORY}");
     }
     if args.dry_run {

@@ -290,7 +290,7 @@ async fn streamed(client: &mut Client, request: RangeRequest) -> Result<RangeRes
             Ok(response) => break response.into_inner(),
             Err(status) => detcd_client::Error::from(status),
         };
-        if !client.leave_learner(&error).await {
+        if !client.fail_over_from_learner(&error).await {
             return Err(error.into());
         }
     };

@@ -443,16 +443,16 @@ fn check_unequal_memory(probes: &[Probe], report: &mut Report) {
         Some((probe.metrics.as_ref()?.value("detcd_memory_limit_bytes")? as u64, probe.name()))
     });
     let limits: BTreeSet<(u64, &str)> = limits.collect();
-    let Some((least, small)) = limits.first() else { return };
-    let Some((most, large)) = limits.last() else { return };
+    let Some((smallest_bytes, small)) = limits.first() else { return };
+    let Some((largest_bytes, large)) = limits.last() else { return };
 
     // Tolerate 10%, because even identical machines differ in how much memory their kernels
     // reserve.
-    if *least < most / 10 * 9 {
+    if *smallest_bytes < largest_bytes / 10 * 9 {
         let message = format!(
             "Memory limits differ: {small} has {}, and {large} has {}.",
-            size(*least),
-            size(*most)
+            size(*smallest_bytes),
+            size(*largest_bytes)
         );
         let remedy = "Give all members the same limit. A member stops if the keys do not fit into \
                       its memory.";

@@ -120,7 +120,7 @@ impl LiveRecordings {
         let mut observations = std::mem::take(&mut self.fetched.observations);
         observations.append(new.observations);
         let end = observations.end();
-        observations.keep(end.saturating_sub(self.window.as_micros() as u64)..=end);
+        observations.retain_window(end.saturating_sub(self.window.as_micros() as u64)..=end);
         self.fetched = Fetched { observations, ..new };
         !self.fetched.addresses.is_empty()
     }

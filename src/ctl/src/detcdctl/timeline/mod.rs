@@ -82,7 +82,7 @@ pub(crate) async fn timeline(args: Timeline, options: &Options) -> Result<()> {
     let fetched = ports.fetch(since, Depth::Files).await;
     check(&fetched)?;
     let mut observations = fetched.observations;
-    observations.keep(0..=observations.end().saturating_sub(until.as_micros() as u64));
+    observations.retain_window(0..=observations.end().saturating_sub(until.as_micros() as u64));
     if observations.recordings.is_empty() {
         return Err(Failure::of("the recordings do not cover that time range").explained());
     }

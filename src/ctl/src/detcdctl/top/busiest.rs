@@ -58,7 +58,7 @@ impl Busiest {
     pub(super) fn start(options: Options) -> Busiest {
         let (addresses, receiver) = watch::channel(Vec::new());
         let counts = Arc::default();
-        tokio::spawn(keep_watching(options, receiver, Arc::clone(&counts)));
+        tokio::spawn(watch_with_failover(options, receiver, Arc::clone(&counts)));
         Busiest { counts, addresses }
     }
 
@@ -117,7 +117,7 @@ fn lock(counts: &Mutex<Counts>) -> MutexGuard<'_, Counts> {
 }
 
 /// Watches one of the serving members, failing over to the next on an error.
-async fn keep_watching(
+async fn watch_with_failover(
     options: Options,
     mut addresses: watch::Receiver<Vec<String>>,
     counts: Arc<Mutex<Counts>>,

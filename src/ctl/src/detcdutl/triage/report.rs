@@ -62,7 +62,7 @@ impl Report {
     /// of the log and everything that a salvage could recover beyond it.
     pub(super) async fn read(root: &Path) -> Result<Report, OpenError> {
         let StoppedMember { dir, votes, found } = StoppedMember::open(root, Access::Read).await?;
-        let intact = found.kept();
+        let intact = found.last_kept_entry();
         let commit = found.commit();
         let condition = match (found.loss, found.earlier_loss) {
             (Loss::None, Loss::None) => Condition::Complete,
@@ -88,7 +88,7 @@ impl Report {
             commit,
             last_index,
             condition,
-            has_corrupt_data_files: readable.kept() > intact,
+            has_corrupt_data_files: readable.last_kept_entry() > intact,
             has_halted: dir.vote_dir().join("halted").exists(),
             voters: readable.members.voters,
             learners: readable.members.learners,

@@ -1,6 +1,6 @@
 //! Converts messages between the protobuf JSON mapping and gRPC frames.
 
-use crate::api::bounds::{Bounds, hold, too_long};
+use crate::api::bounds::{Bounds, reserve_for_request, too_long};
 use crate::api::framing::{self, PREFIX_BYTES};
 use crate::http::deadline;
 use crate::http::gateway::duplicates;
@@ -125,7 +125,7 @@ fn invalid_argument(error: impl std::fmt::Display) -> Status {
 /// Incrementally splits input into JSON objects, scanning each byte once. Errors inside an object
 /// are left to the JSON parser.
 #[derive(Default)]
-struct Objects {
+struct ObjectSplitter {
     text: BytesMut,
     /// The number of bytes scanned so far.
     seen: usize,
@@ -135,7 +135,7 @@ struct Objects {
     escaped: bool,
 }
 
-impl Objects {
+impl ObjectSplitter {
     fn push(&mut self, piece: &[u8]) {
         self.text.extend_from_slice(piece);
     }
@@ -173,7 +173,7 @@ impl Objects {
 pub(crate) struct Values<B> {
     body: B,
     has_ended: bool,
-    objects: Objects,
+    objects: ObjectSplitter,
     /// The maximum length of one object.
     bytes_max: usize,
     bounds: Bounds,
@@ -187,7 +187,14 @@ where
 {
     /// Reads JSON objects from `body`. Each may be up to `bytes_max` bytes long.
     pub(crate) fn new(body: B, bytes_max: usize, bounds: Bounds, permit: Permit) -> Values<B> {
-        Values { body, has_ended: false, objects: Objects::default(), bytes_max, bounds, permit }
+        Values {
+            body,
+            has_ended: false,
+            objects: ObjectSplitter::default(),
+            bytes_max,
+            bounds,
+            permit,
+        }
     }
 
     /// The next object; `None` at the end.
@@ -210,12 +217,12 @@ where
     }
 
     /// Whether the whole body has been read.
-    pub(crate) fn has_arrived(&self) -> bool {
+    pub(crate) fn is_fully_read(&self) -> bool {
         self.has_ended || self.body.is_end_stream()
     }
 
     /// Reads the rest of the body into one buffer.
-    pub(crate) async fn rest(&mut self) -> Result<Bytes, Status> {
+    pub(crate) async fn read_to_end(&mut self) -> Result<Bytes, Status> {
         while self.read().await? {}
         let text = std::mem::take(&mut self.objects.text).freeze();
         self.bounds.admit_json(&text, &self.permit).await?;
@@ -233,7 +240,7 @@ where
             // If the request has a `Content-Length`, reserve memory for all of it up front.
             let rest = usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX);
             let bytes = (self.objects.text.len() + data.len()).saturating_add(rest);
-            hold(&self.permit, 2 * bytes.min(self.bytes_max)).await?;
+            reserve_for_request(&self.permit, 2 * bytes.min(self.bytes_max)).await?;
             self.permit.await_client();
             self.objects.push(&data);
         }
@@ -252,13 +259,13 @@ pub(crate) struct Responses {
     /// The status from the headers, if the response has no messages, or from the trailers.
     status: Option<Status>,
     /// Completes at the request's deadline.
-    passed: BoxFuture<'static, ()>,
+    expiry: BoxFuture<'static, ()>,
 }
 
 impl Responses {
-    pub(crate) fn new(response: Response<Body>, passed: BoxFuture<'static, ()>) -> Responses {
+    pub(crate) fn new(response: Response<Body>, expiry: BoxFuture<'static, ()>) -> Responses {
         let status = Status::from_header_map(response.headers());
-        Responses { body: response.into_body(), bytes: BytesMut::new(), status, passed }
+        Responses { body: response.into_body(), bytes: BytesMut::new(), status, expiry }
     }
 
     /// Returns the next message, or `None` once the RPC has completed successfully.
@@ -273,7 +280,7 @@ impl Responses {
 
             let frame = tokio::select! {
                 biased;
-                () = &mut self.passed => Some(Err(deadline::exceeded())),
+                () = &mut self.expiry => Some(Err(deadline::exceeded())),
                 frame = self.body.frame() => frame,
             };
             match frame {
@@ -315,7 +322,7 @@ mod tests {
 
     /// Splits `text`, feeding it in one byte at a time. Also returns whether an error occurred.
     fn split(text: &str) -> (Vec<String>, bool) {
-        let mut objects = Objects::default();
+        let mut objects = ObjectSplitter::default();
         let mut found = Vec::new();
         for byte in text.as_bytes() {
             objects.push(&[*byte]);

@@ -86,7 +86,7 @@ impl Gateway {
 
     /// Returns the method served at `path`.
     pub(crate) fn method_at(&self, path: &str) -> Option<&MethodDescriptor> {
-        self.methods.get(paths::behind_prefix(path)?)
+        self.methods.get(paths::strip_gateway_prefix(path)?)
     }
 
     /// Returns the gRPC name of the method at `path`, such as `etcdserverpb.KV/Put`.
@@ -101,7 +101,9 @@ impl Gateway {
         services: &Services,
         request: Request<Body>,
     ) -> Result<Response<Body>, Request<Body>> {
-        let Some(path) = paths::behind_prefix(request.uri().path()) else { return Err(request) };
+        let Some(path) = paths::strip_gateway_prefix(request.uri().path()) else {
+            return Err(request);
+        };
         let Some(method) = self.methods.get(path) else {
             return Ok(rejection(StatusCode::NOT_FOUND, &Status::not_found("Not Found")));
         };
@@ -131,7 +133,8 @@ impl Gateway {
         let expires_at =
             deadline::parse_for_gateway(timeout)?.map(|timeout| self.clock.now() + timeout);
         let clock = self.clock.clone();
-        let mut passed = Box::pin(async move { deadline::passed(&*clock, expires_at).await });
+        let mut expiry =
+            Box::pin(async move { deadline::wait_for_expiry(&*clock, expires_at).await });
 
         // Convert the request. Streamed requests are converted lazily as the handler reads them.
         let input = Codec { message: method.input(), translator: self.translator.clone() };
@@ -147,7 +150,7 @@ impl Gateway {
                 next_request,
             )))
         } else {
-            let message = input.to_frame(values.rest().await?).await?;
+            let message = input.to_frame(values.read_to_end().await?).await?;
             Body::new(Full::new(message))
         };
 
@@ -164,11 +167,11 @@ impl Gateway {
         request.extensions_mut().insert(permit);
         let response = tokio::select! {
             biased;
-            () = &mut passed => return Err(deadline::exceeded()),
+            () = &mut expiry => return Err(deadline::exceeded()),
             response = grpc::respond(services, request) => response,
         };
 
-        let mut responses = Responses::new(response, passed);
+        let mut responses = Responses::new(response, expiry);
         if method.is_server_streaming() {
             return Ok(lines(responses, output).await);
         }
@@ -183,7 +186,7 @@ impl Gateway {
 /// The state of a client's request stream: before or after its first message.
 enum Requests {
     First(Bytes, Values<Body>, Codec),
-    Further(Values<Body>, Codec),
+    Subsequent(Values<Body>, Codec),
 }
 
 /// Returns the next request from a streaming client. As in etcd, malformed JSON is ignored if the
@@ -192,18 +195,18 @@ enum Requests {
 async fn next_request(requests: Requests) -> Option<(Result<Frame<Bytes>, Status>, Requests)> {
     let (message, values, codec) = match requests {
         Requests::First(first, values, codec) => (Ok(first), values, codec),
-        Requests::Further(mut values, codec) => {
+        Requests::Subsequent(mut values, codec) => {
             let message = match values.next().await.transpose()? {
                 Ok(value) => codec.to_frame(value).await,
                 Err(status) => Err(status),
             };
-            if message.is_err() && values.has_arrived() {
+            if message.is_err() && values.is_fully_read() {
                 return None;
             }
             (message, values, codec)
         }
     };
-    Some((message.map(Frame::data), Requests::Further(values, codec)))
+    Some((message.map(Frame::data), Requests::Subsequent(values, codec)))
 }
 
 /// Returns one line per message, with any error as the last line. If the RPC fails immediately, the

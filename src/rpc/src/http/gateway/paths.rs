@@ -6,7 +6,7 @@ use crate::api::table;
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 
 /// The path without its prefix; `None` if it does not belong to the gateway.
-pub(crate) fn behind_prefix(path: &str) -> Option<&str> {
+pub(crate) fn strip_gateway_prefix(path: &str) -> Option<&str> {
     PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))
 }
 

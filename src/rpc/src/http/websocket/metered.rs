@@ -44,7 +44,9 @@ impl Meter {
     /// Counts newly read bytes, and reserves memory for all copies of the message so far.
     fn add(&self, bytes: usize) -> io::Result<()> {
         let total = self.unfinished_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        self.permit.keep_request(COPIES * total).map_err(|_| io::ErrorKind::OutOfMemory.into())
+        self.permit
+            .retain_request_bytes(COPIES * total)
+            .map_err(|_| io::ErrorKind::OutOfMemory.into())
     }
 }
 

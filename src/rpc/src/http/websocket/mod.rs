@@ -53,7 +53,7 @@ pub(crate) async fn serve(
     let (sender, requests) = mpsc::channel(1);
     let ended = tokio::select! {
         biased;
-        () = out_of_service(&client.listener) => Ok(CloseCode::Away),
+        () = wait_until_drained(&client.listener) => Ok(CloseCode::Away),
         ended = receive(incoming, sender, &meter) => ended,
         ended = call(client, upgrade, requests, &mut outgoing) => ended,
     };
@@ -80,7 +80,7 @@ fn config(message_bytes_max: usize) -> WebSocketConfig {
 }
 
 /// Completes once the member has stopped serving and in-flight requests have had time to finish.
-async fn out_of_service(listener: &HttpListener) {
+async fn wait_until_drained(listener: &HttpListener) {
     listener.closing().await;
     listener.clock.sleep(listener.settings.request_timeout() + CLOSE_TIMEOUT).await;
 }

@@ -81,7 +81,9 @@ fn rejection<B>(client: &Client, request: &Request<B>) -> Option<Response<Body>>
     }
 
     // Browsers hide cross-origin POST responses, but let any page read from a WebSocket.
-    if !policy.allows_all_origins() && !policy.knows_origin(request.headers(), client.is_secure) {
+    if !policy.allows_all_origins()
+        && !policy.is_trusted_origin(request.headers(), client.is_secure)
+    {
         let status =
             Status::permission_denied("detcd: the request origin is not allowed by --cors");
         return Some(error_response(&status));
@@ -107,7 +109,7 @@ fn as_post<B>(request: &Request<B>, client: &Client) -> Request<()> {
 /// Returns the token from the `token` cookie or, failing that, from the subprotocols, as in etcd.
 fn token<'a>(headers: &'a HeaderMap, client: &Client) -> Option<&'a str> {
     // Browsers also send the cookie cross-origin, which would let another site act as the user.
-    if client.listener.options.policy.knows_origin(headers, client.is_secure) {
+    if client.listener.options.policy.is_trusted_origin(headers, client.is_secure) {
         let lines = headers.get_all(COOKIE).iter().flat_map(HeaderValue::to_str);
         let mut cookies = lines.flat_map(|line| line.split(';'));
         if let Some(token) = cookies.find_map(|cookie| cookie.trim().strip_prefix("token=")) {

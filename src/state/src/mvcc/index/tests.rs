@@ -1,7 +1,7 @@
 //! Compares the index with a sorted map.
 
 use super::*;
-use crate::mvcc::key_index::Mark;
+use crate::mvcc::key_index::KeyRevision;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -57,7 +57,7 @@ impl Harness {
                 self.index.set_live(&self.keys, *id, *live);
             }
             None => {
-                let mark = Mark { main: 2, sub: 0, tombstone: false };
+                let mark = KeyRevision { main: 2, sub: 0, tombstone: false };
                 let id = self.keys.add(&key, mark);
                 let live = id.is_multiple_of(2);
                 self.index.insert(&self.keys, id, live);
@@ -149,7 +149,7 @@ fn ascending_keys_have_distinct_heads() {
     let mut keys = Keys::default();
     let mut index = Index::default();
     for number in 0..300 {
-        let mark = Mark { main: 2, sub: 0, tombstone: false };
+        let mark = KeyRevision { main: 2, sub: 0, tombstone: false };
         let id = keys.add(format!("/registry/pods/{number:05}").as_bytes(), mark);
         index.insert(&keys, id, true);
     }
@@ -192,7 +192,7 @@ proptest! {
                     }
                     Err(slot) => {
                         prop_assert_eq!(found, None);
-                        let mark = Mark { main: 2, sub: 0, tombstone: !live };
+                        let mark = KeyRevision { main: 2, sub: 0, tombstone: !live };
                         let id = keys.add(&key, mark);
                         index.insert_near(&mut cursor, &keys, slot, id, live);
                         prop_assert_eq!(index.get(&keys, &key), Some(id));
@@ -213,7 +213,7 @@ fn scattered_keys(count: u32) -> Harness {
     for number in (0..count).map(|number| number * 7919 % count) {
         let key = if number % 4 == 0 { vec![0; 5 + number as usize].into() } else { key(number) };
         let live = number % 3 != 0;
-        let id = keys.add(&key, Mark { main: 2, sub: 0, tombstone: !live });
+        let id = keys.add(&key, KeyRevision { main: 2, sub: 0, tombstone: !live });
         model.insert(key, (id, live));
     }
     Harness { index: Index::build(&keys), keys, model }

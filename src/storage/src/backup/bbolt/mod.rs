@@ -52,12 +52,12 @@ pub enum BboltError {
     #[error("not an etcd database: {0}")]
     Foreign(MetaError),
     /// The file is shorter than its meta page specifies.
-    #[error("file is truncated: found {bytes} of {promised} bytes")]
+    #[error("file is truncated: found {bytes} of {declared_bytes} bytes")]
     Truncated {
         /// The actual size in bytes.
         bytes: u64,
         /// The size in bytes according to the meta page.
-        promised: u64,
+        declared_bytes: u64,
     },
     /// A page is invalid.
     #[error("page {page} is corrupt: {detail}")]

@@ -50,9 +50,9 @@ impl Database {
     /// Fails if neither meta page is valid, or the file is shorter than the current one specifies.
     pub(crate) async fn open(file: Arc<dyn File>, bytes: u64) -> Result<Database, BboltError> {
         let meta = newest_meta(&*file, bytes).await?;
-        let promised = meta.pages.saturating_mul(meta.page_bytes);
-        if bytes < promised {
-            return Err(BboltError::Truncated { bytes, promised });
+        let declared_bytes = meta.pages.saturating_mul(meta.page_bytes);
+        if bytes < declared_bytes {
+            return Err(BboltError::Truncated { bytes, declared_bytes });
         }
         Ok(Database { file, meta })
     }

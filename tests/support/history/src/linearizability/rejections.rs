@@ -10,7 +10,7 @@ impl Replay<'_> {
     /// seen it yet, and no revision is ever compacted.
     pub(super) fn check_rejections(&self) -> Result<(), Violation> {
         for (i, operation) in self.operations.iter().enumerate() {
-            let asked = match &operation.request {
+            let rpc = match &operation.request {
                 Request::Range(range) => range.revision,
                 Request::Txn(txn) => txn.success.iter().map(old_revision).max().unwrap_or(0),
                 Request::Put(_) | Request::Delete(_) => 0,
@@ -21,7 +21,7 @@ impl Replay<'_> {
                     return Err(self.violation(i, "no client asked for a compaction"));
                 }
                 Outcome::Rejected(Rejection::FutureRevision) => {
-                    if let Some(j) = self.seen_before(asked, operation) {
+                    if let Some(j) = self.seen_before(rpc, operation) {
                         let text = format!("was seen before: {}", describe(j, &self.operations[j]));
                         return Err(self.violation(i, &text));
                     }
@@ -45,11 +45,11 @@ impl Replay<'_> {
             return None;
         }
 
-        let saw = |o: &Operation| match &o.outcome {
-            Outcome::Done(reply) => o.returned < by.called && reply.revision >= revision,
+        let has_seen = |o: &Operation| match &o.outcome {
+            Outcome::Done(reply) => o.returned_at < by.called_at && reply.revision >= revision,
             Outcome::Rejected(_) | Outcome::Failed(_) | Outcome::Unknown(_) => false,
         };
-        self.operations.iter().position(saw)
+        self.operations.iter().position(has_seen)
     }
 }
 

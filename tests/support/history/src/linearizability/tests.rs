@@ -32,9 +32,16 @@ impl HistoryBuilder {
 
     fn push(&mut self, request: Request, outcome: Outcome) -> usize {
         self.at += 10;
-        let called = self.at;
-        let returned = self.at + 5;
-        self.history.push(Operation { client: 0, member: 0, request, called, returned, outcome });
+        let called_at = self.at;
+        let returned_at = self.at + 5;
+        self.history.push(Operation {
+            client: 0,
+            member: 0,
+            request,
+            called_at,
+            returned_at,
+            outcome,
+        });
         self.history.operations.len() - 1
     }
 
@@ -45,9 +52,9 @@ impl HistoryBuilder {
         }
     }
 
-    fn assert_rejected(&self, why: &str) {
+    fn assert_rejected(&self, reason: &str) {
         let violation = check(&self.history).expect_err("history should be rejected");
-        assert!(violation.text.contains(why), "{}", violation.text);
+        assert!(violation.text.contains(reason), "{}", violation.text);
     }
 
     fn assert_accepted(&self) {
@@ -287,8 +294,8 @@ fn settling_a_history_keeps_the_writes_that_took_effect() {
     assert_eq!(outcomes[..2], [&acknowledged(2), &acknowledged(3)]);
     assert_eq!((outcomes.len(), check(&settled)), (3, Ok(Verdict::Consistent)));
 
-    let returned = |i: usize| settled.operations[i].returned;
-    assert_eq!(returned(taken), returned(2), "it may have taken effect until the end");
+    let returned_at = |i: usize| settled.operations[i].returned_at;
+    assert_eq!(returned_at(taken), returned_at(2), "it may have taken effect until the end");
 }
 
 #[test]

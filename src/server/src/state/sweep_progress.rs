@@ -7,8 +7,8 @@ use detcd_env::Signal;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Removal progress, and the pins that block it.
-pub struct Removal {
+/// The progress of the sweep that removes compacted records, and the pins that block it.
+pub struct SweepProgress {
     due: Notify,
     /// The compaction revision up to which the records are removed.
     done: Signal<i64>,
@@ -16,9 +16,13 @@ pub struct Removal {
     pins: Signal<usize>,
 }
 
-impl Removal {
-    pub(crate) fn new(done: i64) -> Arc<Removal> {
-        Arc::new(Removal { due: Notify::new(), done: Signal::new(done), pins: Signal::new(0) })
+impl SweepProgress {
+    pub(crate) fn new(done: i64) -> Arc<SweepProgress> {
+        Arc::new(SweepProgress {
+            due: Notify::new(),
+            done: Signal::new(done),
+            pins: Signal::new(0),
+        })
     }
 
     /// Wakes the task that removes records.
@@ -32,7 +36,7 @@ impl Removal {
     }
 
     /// Records that removal is complete for the compaction at `revision`.
-    pub(crate) fn done(&self, revision: i64) {
+    pub(crate) fn mark_done(&self, revision: i64) {
         self.done.set(revision);
     }
 
@@ -48,9 +52,9 @@ impl Removal {
 
     /// Blocks removal until the pin is dropped. The caller must hold the state lock, so that
     /// pinning is atomic with its read.
-    pub(crate) fn pin(self: &Arc<Self>) -> RemovalPin {
+    pub(crate) fn pin(self: &Arc<Self>) -> SweepPin {
         self.pins.update(|pins| *pins += 1);
-        RemovalPin(self.clone())
+        SweepPin(self.clone())
     }
 
     /// The number of readers blocking removal.
@@ -65,9 +69,9 @@ impl Removal {
 }
 
 /// Blocks the removal of compacted records until dropped.
-pub(crate) struct RemovalPin(Arc<Removal>);
+pub(crate) struct SweepPin(Arc<SweepProgress>);
 
-impl Drop for RemovalPin {
+impl Drop for SweepPin {
     fn drop(&mut self) {
         self.0.pins.update(|pins| *pins -= 1);
     }
