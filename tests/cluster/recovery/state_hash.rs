@@ -22,7 +22,14 @@ use tonic::{Code, Status};
 
 const FLAGS: [&str; 1] = ["--snapshot-count=50"];
 /// The name of the manifest section with the state hash.
-const HASH: &str = "state-hash";
+const HASH_SECTION: &str = "state-hash";
+
+/// The key that the tests tamper with.
+const KEY: &str = "target";
+const ORIGINAL_VALUE: &str = "original";
+/// Forged values have the length of the original, so that the size of the data does not change.
+const FORGED_VALUE: &str = "forged-1";
+const OTHER_FORGED_VALUE: &str = "forged-2";
 
 /// What happens to the state hash in the manifest when a checkpoint is altered.
 #[derive(PartialEq)]
@@ -69,22 +76,21 @@ async fn tamper_with_checkpoint(member_dir: &Path, key: &str, value: &str, state
     assert_eq!(altered, 1, "{key} should be in the checkpoint");
 
     manifest.sequence += 1;
-    assert!(manifest.section(HASH).is_some(), "manifest should contain a state hash");
+    assert!(manifest.section(HASH_SECTION).is_some(), "manifest should contain a state hash");
     if state_hash == StateHash::Remove {
-        manifest.sections.retain(|(name, _)| name != HASH);
+        manifest.sections.retain(|(name, _)| name != HASH_SECTION);
     }
     manifest.store(&*disk, &dir).await.unwrap();
 }
 
-/// Starts three members. Each has a checkpoint in which the key `kept` has its original value,
-/// `true`. The tests forge other values of the same length, such as `bent`.
+/// Starts three members. Each has a checkpoint in which `KEY` has its original value.
 async fn start_with_checkpoints(flags: &[&str]) -> Cluster {
     let flags = [&FLAGS, flags].concat();
     let cluster = Cluster::start(&binary(), 3, &flags).unwrap();
     let urls = cluster.endpoints();
     assert!(wait_writable(&urls[0], TIMEOUT).await, "cluster should accept writes");
 
-    put(&urls[0], "kept", "true").await.unwrap();
+    put(&urls[0], KEY, ORIGINAL_VALUE).await.unwrap();
     for number in 0..200 {
         put(&urls[number % 3], &format!("other/{number}"), "value").await.unwrap();
     }
@@ -118,7 +124,7 @@ async fn wait_for_rebuild(cluster: &Cluster, corrupt: usize) -> Vec<Result<Bytes
     let mut responses = Vec::new();
     for number in 0.. {
         put(others[number % 2], &format!("meanwhile/{number}"), "x").await.unwrap();
-        responses.push(read_value(&urls[corrupt], serializable_get("kept")).await);
+        responses.push(read_value(&urls[corrupt], serializable_get(KEY)).await);
 
         let log = cluster.log(corrupt).unwrap();
         if log.contains("member state is trusted") {
@@ -132,13 +138,13 @@ async fn wait_for_rebuild(cluster: &Cluster, corrupt: usize) -> Vec<Result<Bytes
     assert!(wait_writable(&urls[corrupt], TIMEOUT).await, "member should catch up");
     let response = put(&urls[corrupt], "after", "x").await.unwrap();
     let revision = response.header.unwrap().revision;
-    assert_eq!(read_value(&urls[corrupt], get_request("kept")).await.unwrap(), "true");
+    assert_eq!(read_value(&urls[corrupt], get_request(KEY)).await.unwrap(), ORIGINAL_VALUE);
 
     // HashKV is local, so that member has to apply the put first.
-    read_value(others[0], get_request("kept")).await.unwrap();
-    let right = hash_kv(others[0], revision).await.unwrap();
+    read_value(others[0], get_request(KEY)).await.unwrap();
+    let expected_hash = hash_kv(others[0], revision).await.unwrap();
     eventually_async(TIMEOUT, "the hashes match", async || {
-        hash_kv(&urls[corrupt], revision).await.ok() == Some(right)
+        hash_kv(&urls[corrupt], revision).await.ok() == Some(expected_hash)
     })
     .await;
 
@@ -146,9 +152,9 @@ async fn wait_for_rebuild(cluster: &Cluster, corrupt: usize) -> Vec<Result<Bytes
     responses
 }
 
-/// Whether a read of the key `kept` returned an altered value.
+/// Whether a read of `KEY` returned an altered value.
 fn is_altered(response: &Result<Bytes, Status>) -> bool {
-    matches!(response, Ok(value) if value != "true")
+    matches!(response, Ok(value) if value != ORIGINAL_VALUE)
 }
 
 fn is_data_loss(response: &Result<Bytes, Status>) -> bool {
@@ -160,19 +166,19 @@ async fn divergent_member_is_detected_and_rebuilt() {
     let mut cluster = start_with_checkpoints(&[]).await;
     kill_and_wait_for_quorum(&mut cluster, 2).await;
 
-    // Change the key `kept` from its original value `true` to the forged value `bent`. Without a
-    // state hash, the member loads the checkpoint, and may serve `bent` until its peers disagree.
-    tamper_with_checkpoint(&cluster.members[2].dir, "kept", "bent", StateHash::Remove).await;
+    // Without a state hash, the member loads the checkpoint, and may serve the forged value until
+    // its peers disagree.
+    tamper_with_checkpoint(&cluster.members[2].dir, KEY, FORGED_VALUE, StateHash::Remove).await;
 
     cluster.spawn(2).unwrap();
     let responses = wait_for_rebuild(&cluster, 2).await;
 
     // Once the corruption is detected, the member returns no data until it is repaired.
     // Errors before the first forged value are from startup. The next error marks the detection.
-    let served = responses.iter().position(is_altered).unwrap_or(0);
-    if let Some(found) = responses.iter().skip(served).position(Result::is_err) {
-        let found = served + found;
-        assert!(!responses[found..].iter().any(is_altered), "{responses:?}");
+    let first_forged = responses.iter().position(is_altered).unwrap_or(0);
+    if let Some(offset) = responses.iter().skip(first_forged).position(Result::is_err) {
+        let detected = first_forged + offset;
+        assert!(!responses[detected..].iter().any(is_altered), "{responses:?}");
     }
 
     // Clients never see a corruption error, which would make them abort instead of failing over.
@@ -182,7 +188,10 @@ async fn divergent_member_is_detected_and_rebuilt() {
     cluster.kill(2).unwrap();
     cluster.spawn(2).unwrap();
     cluster.wait_ready(2, TIMEOUT).unwrap();
-    assert_eq!(read_value(&cluster.endpoints()[2], get_request("kept")).await.unwrap(), "true");
+    assert_eq!(
+        read_value(&cluster.endpoints()[2], get_request(KEY)).await.unwrap(),
+        ORIGINAL_VALUE
+    );
 }
 
 #[tokio::test]
@@ -190,8 +199,8 @@ async fn a_checkpoint_that_differs_from_its_state_hash_is_never_served() {
     let mut cluster = start_with_checkpoints(&[]).await;
     kill_and_wait_for_quorum(&mut cluster, 1).await;
 
-    // The forged value `bent` of the key `kept` contradicts the state hash in the manifest.
-    tamper_with_checkpoint(&cluster.members[1].dir, "kept", "bent", StateHash::Keep).await;
+    // The forged value contradicts the state hash in the manifest.
+    tamper_with_checkpoint(&cluster.members[1].dir, KEY, FORGED_VALUE, StateHash::Keep).await;
 
     cluster.spawn(1).unwrap();
     let responses = wait_for_rebuild(&cluster, 1).await;
@@ -203,8 +212,8 @@ async fn initial_corrupt_check_prevents_serving_divergent_data() {
     let mut cluster = start_with_checkpoints(&["--experimental-initial-corrupt-check=true"]).await;
     kill_and_wait_for_quorum(&mut cluster, 0).await;
 
-    // The member loads the forged value `bent`, but compares states before it serves any client.
-    tamper_with_checkpoint(&cluster.members[0].dir, "kept", "bent", StateHash::Remove).await;
+    // The member loads the forged value, but compares states before it serves any client.
+    tamper_with_checkpoint(&cluster.members[0].dir, KEY, FORGED_VALUE, StateHash::Remove).await;
 
     cluster.spawn(0).unwrap();
     let responses = wait_for_rebuild(&cluster, 0).await;
@@ -215,11 +224,10 @@ async fn initial_corrupt_check_prevents_serving_divergent_data() {
 async fn corrupt_alarm_is_raised_without_rebuild_if_no_majority_agrees() {
     let mut cluster = start_with_checkpoints(&[]).await;
 
-    // Forge two different values of the key `kept`, so that all three members disagree.
-    for (member, value) in [(1, "bent"), (2, "warp")] {
+    // Forge two different values, so that all three members disagree.
+    for (member, value) in [(1, FORGED_VALUE), (2, OTHER_FORGED_VALUE)] {
         cluster.kill(member).unwrap();
-        tamper_with_checkpoint(&cluster.members[member].dir, "kept", value, StateHash::Remove)
-            .await;
+        tamper_with_checkpoint(&cluster.members[member].dir, KEY, value, StateHash::Remove).await;
     }
     for member in [1, 2] {
         cluster.spawn(member).unwrap();
