@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn every_story_is_built_in() {
+    fn every_documented_incident_is_built_in() {
         let listed = list(Path::new("no source tree")).unwrap();
         for incident in read_all(&incidents()).unwrap() {
             let is_listed = listed.contains(&format!("\n  {} ", incident.name));
@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn recorded_outage_is_not_a_story_whatever_its_name() {
+    fn recorded_outage_is_never_a_documented_incident() {
         for name in ["outage.toml", "no-leader-again.toml", "known-outage.toml"] {
             let incident = Incident::parse(Path::new(name), "expect.error = 'x'").unwrap();
             assert!(!incident.is_documented(), "{name}");
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn a_story_has_no_checks_that_would_disturb_the_healed_cluster() {
+    fn documented_incident_has_no_checks_that_would_disturb_the_healed_cluster() {
         let stories = read_all(&incidents()).unwrap().into_iter().filter(Incident::is_documented);
         for Incident { name, plan, .. } in stories {
             assert!(plan.checks.is_empty() && plan.disaster.is_none(), "{name}");

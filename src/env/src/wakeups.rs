@@ -136,7 +136,7 @@ mod thread_orders {
 
     /// A lost wakeup leaves a thread blocked, which `shuttle` reports.
     #[test]
-    fn no_wake_is_lost() {
+    fn no_wakeup_is_lost() {
         let order = || {
             let mut requests = Vec::new();
             let mut threads = Vec::new();

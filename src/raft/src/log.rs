@@ -652,7 +652,7 @@ mod tests {
         }
 
         #[test]
-        fn last_not_above_matches_linear_search(
+        fn find_conflict_by_term_matches_linear_search(
             mut terms in prop::collection::vec(1u64..6, 0..12),
             snapshot in 0u64..3,
             index in 0u64..16,

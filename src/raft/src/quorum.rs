@@ -62,7 +62,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agreed_matches_brute_force(mut values in prop::collection::vec(0u64..20, 0..9)) {
+        fn majority_value_matches_brute_force(mut values in prop::collection::vec(0u64..20, 0..9)) {
             let expected = majority_value_by_counting(&values);
             prop_assert_eq!(majority_value(&mut values), expected);
         }

@@ -351,7 +351,7 @@ async fn check_further_steps(disk: &SimDisk, mut member: Member, context: &str) 
 /// Cuts power at each disk operation of checkpoints, rewrites and a snapshot install. Recovery must
 /// find every acknowledged entry and leave the member able to continue.
 #[test]
-fn a_power_cut_at_any_operation_of_a_checkpoint_is_survived() {
+fn checkpoint_survives_a_power_cut_at_any_operation() {
     let operations = operation_count();
     assert!(operations > 300, "the workload is {operations} operations long");
 
@@ -375,7 +375,7 @@ fn a_power_cut_at_any_operation_of_a_checkpoint_is_survived() {
 /// Kills the member during the workload, and then cuts the power at each operation of its recovery.
 /// The next recovery still finds every acknowledged entry.
 #[test]
-fn a_kill_and_a_power_cut_in_recovery_are_survived() {
+fn recovery_survives_a_kill_and_a_power_cut() {
     for crash in (0..operation_count()).step_by(2) {
         for second_crash in 0.. {
             let context =

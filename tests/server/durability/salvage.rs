@@ -166,7 +166,7 @@ fn the_loss_from_a_flipped_bit_depends_on_its_place_in_the_log() {
 /// Unreadable sectors, deleted segments and truncated segments are all salvaged. The later in the
 /// log the corruption occurs, the more severe the recorded loss.
 #[test]
-fn bad_sectors_and_lost_segments_are_noticed() {
+fn bad_sectors_and_lost_segments_are_detected() {
     assert!(losses(log_offsets(256), SimDisk::make_unreadable).contains(&Loss::Unknown));
 
     // This step yields each segment once.

@@ -475,7 +475,7 @@ fn torn_last_batch_is_truncated_but_torn_earlier_batch_is_rejected() {
 /// If no checkpoint is readable, `open_without_checkpoint` returns all remaining entries, and the
 /// position that they follow.
 #[test]
-fn open_rest_reads_all_entries_without_a_checkpoint() {
+fn opening_without_a_checkpoint_reads_all_entries() {
     let steps = workload();
     let reset = steps.iter().position(|step| matches!(step, Step::Reset { .. })).unwrap();
 

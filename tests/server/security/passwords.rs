@@ -23,7 +23,7 @@ async fn accepted_passwords(client: &Client, name: &str) -> Vec<&'static str> {
 /// A password change that omits the password disables login, even with an empty password. After a
 /// change that supplies only a hash, only the matching password works.
 #[tokio::test]
-async fn a_change_without_a_password_does_not_set_the_empty_one() {
+async fn password_change_without_a_password_does_not_set_an_empty_one() {
     let cluster = start(1, &[]);
     let anonymous = Client::new(&cluster.endpoints()[0]);
     let root = anonymous.enable_auth().await;

@@ -190,7 +190,7 @@ fn reads_do_not_consume_write_capacity() {
 }
 
 #[test]
-fn keep_only_releases_everything_except_the_request_buffer() {
+fn releasing_retained_memory_keeps_only_the_request_buffer() {
     let admission = admission("");
     let stream = call(&user(&admission, "a"));
     let before = admission.held_bytes();

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn agreed_index_is_round_if_many_entries_were_applied_since_the_last_comparison() {
+    fn comparison_index_is_rounded_down_if_many_entries_were_applied_since_the_last_one() {
         assert_eq!(history_up_to(70).comparison_index(0), Some(70));
         assert_eq!(history_up_to(10_000).comparison_index(9_900), Some(10_000));
         assert_eq!(history_up_to(10_000).comparison_index(0), Some(9_984));

@@ -768,7 +768,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_server_may_read_without_being_a_user() {
+    fn only_the_server_may_read_without_authentication() {
         let auth = enabled();
         let unknown = Identity::user("bob", auth.revision());
 

@@ -777,7 +777,7 @@ mod tests {
     }
 
     #[test]
-    fn a_marked_directory_with_other_files_is_not_replaced() {
+    fn directory_with_a_restore_marker_and_other_files_is_not_replaced() {
         // Despite the marker, a vote file or an unknown file may be real data.
         for other in ["/data/member/vote.0", "/log/vote.0", "/data/notes"] {
             let disk = MemDisk::new();

@@ -108,7 +108,7 @@ fn assert_fails(segment: &[u8], reason: &str) {
 }
 
 #[test]
-fn mutation_gets_past_the_checksums() {
+fn mutated_wal_passes_checksum_verification() {
     let mut segment = segment(&valid_entries());
     // Change the put's value from `v` to `w`. `check` then recomputes the checksums.
     let value = segment.windows(3).position(|field| field == b"\x12\x01v").unwrap() + 2;

@@ -265,7 +265,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn written_values_are_unique_and_swaps_succeed_and_fail() {
+    fn written_values_are_unique_and_compare_and_swap_has_both_outcomes() {
         let weights = Weights { put: 4, get: 4, range: 1, delete: 1, transaction: 4 };
         let workload = Workload { keys: 5, weights };
         let mut model = Model::default();
