@@ -28,6 +28,9 @@ const REASON: &str = "reason";
 const UNFINISHED: &str = "unfinished";
 /// Bytes that are copied in one step.
 const COPY_BYTES: Threshold = Threshold::new("set-aside/copy-bytes", 1 << 20, 8192);
+/// An unreadable range is retried in this many parts. Bisecting would read a bad sector more often,
+/// and each of those reads can take seconds.
+const RETRY_PARTS: u64 = 16;
 
 /// Saves the files of one member.
 #[derive(Clone)]
@@ -254,18 +257,22 @@ async fn copy_contents(source: &dyn File, target: &dyn File) -> io::Result<()> {
 /// Reads part of a file. Bad sectors are filled with ones, because zeros would look like a torn
 /// write.
 async fn read_damaged(file: &dyn File, offset: u64, length: u64) -> io::Result<Bytes> {
-    match file.read(offset, length as usize).await {
-        Err(error) if is_lost(&error) => {}
-        read => return read,
-    }
-
-    // Retry sector by sector, to save everything that is still readable.
     let mut bytes = vec![u8::MAX; length as usize];
-    for (number, sector) in bytes.chunks_mut(SECTOR_BYTES as usize).enumerate() {
-        match file.read(offset + number as u64 * SECTOR_BYTES, sector.len()).await {
-            Ok(read) => sector.copy_from_slice(&read),
-            Err(error) if is_lost(&error) => {}
-            Err(error) => return Err(error),
+    // The parts that remain to be read, each as its start within `bytes` and its length.
+    let mut parts = vec![(0, length)];
+
+    while let Some((start, part_length)) = parts.pop() {
+        let end = start + part_length;
+        match file.read(offset + start, part_length as usize).await {
+            Ok(read) => bytes[start as usize..end as usize].copy_from_slice(&read),
+            Err(error) if !is_lost(&error) => return Err(error),
+            Err(_) if part_length <= SECTOR_BYTES => {}
+            // Narrow the failure down to its sectors, to save everything that is still readable.
+            Err(_) => {
+                let step = part_length.div_ceil(RETRY_PARTS).next_multiple_of(SECTOR_BYTES);
+                let starts = (start..end).step_by(step as usize);
+                parts.extend(starts.map(|start| (start, step.min(end - start))));
+            }
         }
     }
     Ok(bytes.into())
