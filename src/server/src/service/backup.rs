@@ -40,8 +40,10 @@ const CHUNKS_PER_READ: usize = 8;
 /// The first pass copies nothing, so each of its steps covers this many batches of records. The
 /// client receives nothing until that pass completes.
 const BATCHES_PER_PLAN_STEP: Threshold = Threshold::new("backup/batches-per-plan-step", 4, 1);
-/// A client that reads no chunk for this long is disconnected, because it blocks compaction.
-const READER_TIMEOUT_MS: Threshold = Threshold::new("backup/reader-timeout-ms", 60_000, 20);
+/// A client that reads no chunk for this long is disconnected, because it blocks compaction. The
+/// minimum lets a healthy simulated client read half an HTTP/2 window in the smallest packets,
+/// which takes 128 ms.
+const READER_TIMEOUT_MS: Threshold = Threshold::new("backup/reader-timeout-ms", 60_000, 200);
 /// How long to wait for the repair of a value in a corrupt data file.
 const REPAIR_TIMEOUT_MS: Threshold = Threshold::new("backup/repair-timeout-ms", 10_000, 20);
 
