@@ -6,6 +6,7 @@
 use super::addresses::{peer_address, peer_url};
 use super::resets::ResettablePeer;
 use super::sockets;
+use super::sockets::PEER_PORTS;
 use crate::event_log::SharedEventLog;
 use detcd_env::name_resolver::NameResolver;
 use detcd_env::{Clock, Resolver};
@@ -20,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The ports of the two URLs.
-const PORTS: [u16; 2] = [2382, 2383];
+const PORTS: [u16; 2] = [PEER_PORTS[2], PEER_PORTS[3]];
 
 /// The peer URLs with which a member starts.
 pub fn peer_urls(options: &Options, member: usize) -> Vec<String> {

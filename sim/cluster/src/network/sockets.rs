@@ -33,8 +33,9 @@ pub const RETRANSMISSION_MAX: Duration = RETRANSMISSION.saturating_mul(1 + 2 + 4
 const STALL_MS_MAX: u64 = 10;
 /// On a link with a limited rate, the connections of a machine alternate in packets of this size.
 const PACKET_BYTES: usize = 500;
-/// The ports on which members call each other.
-pub(crate) const PEER_PORTS: [u16; 2] = [2380, 2381];
+/// The ports on which members call each other: the usual one, the one after a move, and those of
+/// the two URLs with host names.
+pub(crate) const PEER_PORTS: [u16; 4] = [2380, 2381, 2382, 2383];
 
 /// The sockets of one run.
 struct Sockets {
