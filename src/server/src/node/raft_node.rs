@@ -185,12 +185,9 @@ impl Node {
         while let Some(first) = inbox.recv().await {
             // Take the other waiting events too, so that their proposals and reads are batched.
             self.handle(first);
-            let mut handled = 1;
-            while handled < DRAIN_EVENTS.get()
-                && let Ok(event) = inbox.try_recv()
-            {
+            for _ in 1..DRAIN_EVENTS.get() {
+                let Ok(event) = inbox.try_recv() else { break };
                 self.handle(event);
-                handled += 1;
             }
 
             self.propose_if_due();
