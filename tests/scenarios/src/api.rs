@@ -72,6 +72,18 @@ fn lock_passes_to_the_waiter_when_the_holder_is_partitioned() {
     });
 }
 
+/// Without leases, there is no key whose permissions could reject the request.
+#[test]
+fn listing_leases_requires_a_user_even_if_there_are_none() {
+    Scenario::new().members(1).run(async |cluster| {
+        let root = cluster.client(0);
+        root.enable_auth().await.unwrap();
+
+        let listed = root.anonymous().call(pb::LeaseLeasesRequest {}).await;
+        assert_eq!(listed.unwrap_err(), "etcdserver: user name is empty");
+    });
+}
+
 #[test]
 fn revoked_permission_applies_on_every_member_and_ends_watches() {
     Scenario::new().background_load(20).run(async |cluster| {

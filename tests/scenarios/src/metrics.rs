@@ -1,4 +1,4 @@
-//! Metrics that count watchers and failed requests.
+//! Metrics that count watchers, peers and failures.
 
 use sim_scenario::*;
 
@@ -68,5 +68,28 @@ fn removed_members_leave_no_series_behind() {
         for line in page.lines() {
             assert!(!labels.iter().any(|label| line.contains(label)), "{line}");
         }
+    });
+}
+
+#[test]
+fn only_a_leader_that_misses_a_heartbeat_counts_a_send_failure() {
+    Scenario::new().run(async |cluster| {
+        let failures = async |member| {
+            let client = cluster.client(member);
+            client.metric("etcd_server_heartbeat_send_failures_total").await.unwrap()
+        };
+        cluster.move_leader(0).await.unwrap();
+        sleep(secs(1)).await;
+        assert_eq!(failures(0).await, 0.0);
+
+        // The pause is longer than a heartbeat interval, but too short to cause an election.
+        let pauses = [cluster.pause(0), cluster.pause(1)];
+        sleep(millis(300)).await;
+        for pause in pauses {
+            pause.end();
+        }
+
+        assert_eq!(failures(0).await, 1.0);
+        assert_eq!(failures(1).await, 0.0);
     });
 }

@@ -58,3 +58,23 @@ fn stream_that_requires_a_leader_opens_during_a_short_election() {
         assert_eq!(client.watch("k").await.unwrap_err(), no_leader());
     });
 }
+
+#[test]
+fn request_that_requires_a_leader_succeeds_throughout_leadership_transfers() {
+    Scenario::new().run(async |cluster| {
+        // Slow votes leave m2 without a leader for several ticks in each transfer.
+        cluster.slow_fsync(2, millis(100));
+        let client = cluster.client(2).require_leader();
+
+        for successor in [0, 1, 0, 1] {
+            // More than an election timeout has passed since m2 was last without a leader.
+            sleep(secs(2)).await;
+            let operator = cluster.clone();
+            let transfer = cluster.spawn(async move { operator.move_leader(successor).await });
+            while !transfer.is_finished() {
+                client.get_serializable("k").await.unwrap();
+            }
+            transfer.await.unwrap();
+        }
+    });
+}

@@ -63,3 +63,15 @@ fn idle_leader_with_a_slow_disk_stops_writing() {
         eventually(secs(21), is_idle).await;
     });
 }
+
+#[test]
+fn member_records_a_stalled_fsync_while_it_is_still_outstanding() {
+    Scenario::new().run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        cluster.stall_fsync(2);
+        cluster.client(0).put("k", "v").await.unwrap();
+
+        let reporter = timeout(secs(3), cluster.wait_for(TriggerEvent::SyncStalled)).await;
+        assert_eq!(reporter, Some(2));
+    });
+}
