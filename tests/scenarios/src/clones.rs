@@ -98,3 +98,23 @@ fn old_directory_exits_while_the_cluster_has_no_leader() {
         assert_keys(&client, 3).await;
     });
 }
+
+/// The copy commits on its own, so its log soon looks more complete than the original's.
+#[test]
+fn copy_that_is_forced_into_a_new_cluster_does_not_stop_the_original() {
+    Scenario::new().run(async |cluster| {
+        put_keys(&cluster.client(0), 3).await;
+        let copy = cluster.copy_disk(0);
+        cluster.crash(1);
+        cluster.crash(2);
+        sleep(secs(5)).await;
+
+        // The copy starts with the original's flags, and the original does not restart meanwhile.
+        cluster.internals().set_forces_new_cluster(0, true);
+        let exit = timeout(secs(15), cluster.run_clone(0, &copy)).await;
+        cluster.internals().set_forces_new_cluster(0, false);
+
+        assert_eq!(exit, None);
+        assert!(cluster.is_running(0));
+    });
+}

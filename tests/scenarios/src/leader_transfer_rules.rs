@@ -425,6 +425,30 @@ fn failed_transfer_is_retried_after_a_pause_and_loses_no_forwarded_write() {
     }
 }
 
+/// Each attempt blocks writes for an election timeout.
+#[test]
+fn transfer_is_not_extended_once_the_successor_has_had_its_chance() {
+    Scenario::new().members(5).run(async |cluster| {
+        lead_from_m0(&cluster).await;
+        cluster.freeze_disk(0);
+        put_in_background(&cluster, 1);
+
+        // The successor has caught up, but does not receive the request to campaign.
+        let successor = cluster.wait_for(TriggerEvent::LeadershipTransfer).await;
+        let links = vec![(0, successor)];
+        cluster.inject(Fault::Delay { links, from_ms: 8_000, to_ms: 8_001, for_ms: 4_000 });
+        sleep(millis(1500)).await;
+
+        // The first put makes the successor lag again, which must not restart the transfer.
+        let survivor = if successor == 1 { 2 } else { 1 };
+        let client = cluster.client(survivor).with_timeout(millis(300));
+        for _ in 0..3 {
+            client.put("k", "v").await.unwrap();
+            sleep(millis(100)).await;
+        }
+    });
+}
+
 #[test]
 fn transfer_to_a_slow_successor_is_not_extended_after_it_crashes() {
     Scenario::new().members(5).run(async |cluster| {
