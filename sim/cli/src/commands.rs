@@ -353,7 +353,7 @@ fn execute(command: Command) -> Result<()> {
             println!("{} histories", histories::write(plans.plans(), first, seeds, &dir)?);
         }
         Command::RaftFuzz(seeds) => fuzz_raft(&seeds, /* jobs */ 0)?,
-        Command::Aging { seed } => check_aging(seed)?,
+        Command::Aging { seed } => print!("{}", check_aging(seed)?),
         Command::Mutants(args) => mutants::run(&args)?,
         Command::TryPlans { cpu_ms, files } => mutants::try_plans(cpu_ms, &files)?,
     }
@@ -489,7 +489,7 @@ fn test(args: &SweepArgs) -> Result<()> {
 /// The tests that do not depend on the selected seeds: determinism, incidents and fuzzers.
 fn run_fixed_tests(plans: Plans, jobs: usize) -> Result<()> {
     check_trace_hashes(TRACE_HASHES)?;
-    for seed in [1, 2, 3] {
+    for seed in [2, 3, 4] {
         check_determinism(&plans.generate(seed))?;
     }
     trace_checks::check_appended_fault()?;
@@ -509,14 +509,15 @@ fn run_fixed_tests(plans: Plans, jobs: usize) -> Result<()> {
     println!("fuzzing the store with {TEST_STORE_SEEDS} seeds");
     let seeds = Some(TEST_STORE_SEEDS);
     Sweep { first: 0, seeds, time: None, jobs, plans: Plans::STORE }.run().check()?;
-    check_aging(0)
+
+    check_aging(0)?;
+    Ok(())
 }
 
-/// Runs the aging test, and prints its measurements.
-fn check_aging(seed: u64) -> Result<()> {
+/// Runs the aging test, and returns its measurements.
+fn check_aging(seed: u64) -> Result<String> {
     println!("aging a store with seed {seed}");
-    print!("{}", run::isolated(seed, move || run::runner::check_aging(seed))?);
-    Ok(())
+    Ok(run::isolated(seed, move || run::runner::check_aging(seed))?)
 }
 
 /// Runs a plan twice, and checks that both traces are the same.

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 pub(crate) const VERSION: &str = env!("DETCD_VERSION");
 
 /// Interval between progress lines.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// The share of seeds in which a majority loses data, which Raft does not survive.
 const MAJORITY_DATA_LOSS_PER_MILLE: u64 = 50;
 /// The share of the remaining seeds whose members are the pods of a StatefulSet.
