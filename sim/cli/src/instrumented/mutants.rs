@@ -122,25 +122,22 @@ struct Verdict {
     is_caught: bool,
     /// The row of the totals in which the mutant is counted.
     category: &'static str,
-    details: Option<String>,
+    details: String,
 }
 
 impl Verdict {
     fn caught(category: &'static str, details: String) -> Verdict {
-        Verdict { is_caught: true, category, details: Some(details) }
+        Verdict { is_caught: true, category, details }
     }
 
-    fn survived(category: &'static str, details: Option<String>) -> Verdict {
+    fn survived(category: &'static str, details: String) -> Verdict {
         Verdict { is_caught: false, category, details }
     }
 }
 
 impl std::fmt::Display for Verdict {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match &self.details {
-            Some(details) => write!(f, "{} ({details})", self.category),
-            None => f.write_str(self.category),
-        }
+        write!(f, "{} ({})", self.category, self.details)
     }
 }
 
@@ -354,15 +351,16 @@ fn run_clean(name: &str, case: &Case, cache: &Path) -> Result<Option<CleanRun>> 
 fn test_mutant(site: &Site, clean_runs: &[CleanRun], seconds: u64) -> Result<Verdict> {
     let mut plans: Vec<&CleanRun> =
         clean_runs.iter().filter(|run| run.marks[site.number] != 0).collect();
+    let switch = format!("DETCD_MUTANT={}", site.number);
     if plans.is_empty() {
-        return Ok(Verdict::survived("survived, never reached", None));
+        return Ok(Verdict::survived("survived, never reached", switch));
     }
 
     // Turning `<` into `<=` makes a difference only if the operands are equal.
     if site.kind == "bound" {
         plans.retain(|run| run.marks[site.number] & MARK_EQUAL != 0);
         if plans.is_empty() {
-            return Ok(Verdict::survived("survived, operands never equal", None));
+            return Ok(Verdict::survived("survived, operands never equal", switch));
         }
     }
 
@@ -466,8 +464,11 @@ impl Trial<'_> {
 
         let category =
             if differing > 0 { "survived, traces differ" } else { "survived, same traces" };
-        let details = format!("{passed} of {} plans tried, {differing} differ", self.plans.len());
-        Ok(Verdict::survived(category, Some(details)))
+        let total = self.plans.len();
+        let number = self.site.number;
+        let details =
+            format!("{passed} of {total} plans tried, {differing} differ, DETCD_MUTANT={number}");
+        Ok(Verdict::survived(category, details))
     }
 
     /// Identifies a plan and mutant so that the run can be reproduced.
