@@ -157,7 +157,7 @@ async fn version_and_debug_vars_are_served_on_the_grpc_port() {
     let get = |path| send_request(&member.address, "GET", path);
 
     let version = get("/version").await.body;
-    assert!(version.starts_with("{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"3.7.0\""));
+    assert!(version.starts_with("{\"etcdserver\":\"3.7.5\",\"etcdcluster\":\"3.7.0\""));
     assert!(get("/debug/vars").await.body.contains("\"raftState\":\"StateLeader\""));
 
     member.stop();

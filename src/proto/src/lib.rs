@@ -26,7 +26,7 @@ pub use transport::{Channel, HttpService};
 
 /// The etcd release that this server is compatible with. Clients parse it, so it contains only
 /// digits and dots.
-pub const ETCD_VERSION: &str = "3.7.1";
+pub const ETCD_VERSION: &str = "3.7.5";
 
 /// Versioned key-value pairs and watch events.
 #[allow(clippy::all, clippy::missing_errors_doc, missing_docs)]
