@@ -97,7 +97,7 @@ async fn measure(options: &PublishOptions) -> Result<Results> {
     Ok(results)
 }
 
-/// Measures one part on a new cluster.
+/// Measures one part on new clusters.
 async fn measure_part(
     binary: &Path,
     certificates: &Certificates,
@@ -105,21 +105,27 @@ async fn measure_part(
     recorder: &mut Recorder<'_>,
 ) -> Result<()> {
     let part = recorder.part;
-    let mut cluster = match part {
-        Part::Tls => start_with_tls(binary, certificates)?,
-        Part::SlowFsync => slow_fsync::start(binary, MEMBERS)?,
-        Part::Backup => Cluster::start(binary, 1, &[])?,
-        _ => Cluster::start(binary, MEMBERS, &[])?,
+    let start = || match part {
+        Part::Tls => start_with_tls(binary, certificates),
+        Part::SlowFsync => Ok(slow_fsync::start(binary, MEMBERS)?),
+        Part::Backup => Ok(Cluster::start(binary, 1, &[])?),
+        _ => Ok(Cluster::start(binary, MEMBERS, &[])?),
     };
 
     match part {
         Part::Plain | Part::Tls | Part::SlowFsync | Part::Aged => {
-            calls::measure(&cluster, options, recorder).await
+            calls::measure(&start()?, options, recorder).await
         }
-        Part::Curve => curve::measure(&cluster, options, recorder).await,
-        Part::Kubernetes => kubernetes::measure(&cluster, options, recorder).await,
-        Part::Backup => backup::measure(&cluster, recorder).await,
-        Part::Failover => failover::measure(&mut cluster, recorder).await,
+        Part::Memory => {
+            for &workload in calls::workloads(part) {
+                calls::measure_memory(&start()?, workload, recorder).await?;
+            }
+            Ok(())
+        }
+        Part::Curve => curve::measure(&start()?, options, recorder).await,
+        Part::Kubernetes => kubernetes::measure(&start()?, options, recorder).await,
+        Part::Backup => backup::measure(&start()?, recorder).await,
+        Part::Failover => failover::measure(&mut start()?, recorder).await,
     }
 }
 

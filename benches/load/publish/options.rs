@@ -27,13 +27,14 @@ pub(crate) struct PublishOptions {
     pub(super) render: Option<PathBuf>,
 }
 
-/// A part of the benchmark. Each starts its own cluster.
+/// A part of the benchmark. Each starts its own cluster, and `Memory` one per workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 pub(super) enum Part {
     Plain,
     Tls,
     SlowFsync,
     Aged,
+    Memory,
     Curve,
     Kubernetes,
     Backup,

@@ -8,13 +8,14 @@ use crate::publish::results::Metric::{
 };
 use crate::publish::results::{Results, Server};
 
-const CALLS: &[Metric] = &[Rate, P50, P99, CpuPerCall, AnonymousMemory, PeakRss, GeneratorCores];
+const CALLS: &[Metric] = &[Rate, P50, P99, CpuPerCall, GeneratorCores];
 /// The title, part and columns of each table. Its rows are those that have the first column.
-const TABLES: [(&str, Part, &[Metric]); 11] = [
+const TABLES: [(&str, Part, &[Metric]); 12] = [
     ("Without TLS", Part::Plain, CALLS),
     ("With mutual TLS", Part::Tls, CALLS),
     ("With 2 ms fsyncs", Part::SlowFsync, CALLS),
     ("After 500,000 deleted keys", Part::Aged, CALLS),
+    ("Memory for the same number of requests", Part::Memory, &[AnonymousMemory, PeakRss]),
     (
         "Put latency and its lower bound",
         Part::Plain,
@@ -83,7 +84,7 @@ pub(super) fn short(results: &Results) -> String {
     let single = Workload::SinglePut.title();
     let rows = [
         ("Puts per second, 1,000 clients", Part::Plain, puts, Rate),
-        ("Anonymous MiB at peak put throughput", Part::Plain, puts, AnonymousMemory),
+        ("Peak anonymous MiB during 100,000 puts", Part::Memory, puts, AnonymousMemory),
         ("Single-client put latency, p50 ms", Part::Plain, single, P50),
         ("Single-client put latency with 2 ms fsyncs, p50 ms", Part::SlowFsync, single, P50),
     ];

@@ -1,4 +1,4 @@
-//! Measures peak throughput of small requests with closed-loop clients.
+//! Measures peak throughput and memory usage for small requests, with closed-loop clients.
 
 use super::{lower_bound, meter};
 use crate::client::{connect_leader_first, key, kv, mix, requests, value};
@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 use clap::ValueEnum;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::etcdserverpb::lease_client::LeaseClient;
+use futures::future::try_join_all;
 use harness::Cluster;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,6 +24,8 @@ pub(super) const CONNECTIONS: usize = 100;
 const CLIENTS: u64 = 1000;
 pub(crate) const DURATION: Duration = Duration::from_secs(10);
 const WARM_UP: Duration = Duration::from_secs(1);
+/// The number of requests in each memory workload. A single client sends a tenth of them.
+const MEMORY_REQUESTS: u64 = 100_000;
 /// Each round of aging creates, deletes and compacts as many keys as the store holds.
 const AGING_ROUNDS: u64 = 10;
 
@@ -53,9 +56,35 @@ pub(crate) async fn measure(
     Ok(())
 }
 
+/// Preloads a fresh cluster and measures its memory during a fixed number of requests. In a fixed
+/// time, the faster server would accumulate more history.
+pub(crate) async fn measure_memory(
+    cluster: &Cluster,
+    workload: Workload,
+    recorder: &mut Recorder<'_>,
+) -> Result<()> {
+    requests::fill(cluster, KEYS, VALUE_BYTES, KEYS_PER_TXN).await?;
+
+    let clients = connect_clients(cluster, workload).await?;
+    let total = if clients.len() == 1 { MEMORY_REQUESTS / 10 } else { MEMORY_REQUESTS };
+    let count = total / clients.len() as u64;
+
+    let work = try_join_all(clients.into_iter().map(|client| client.send(count)));
+    let (_, figures) = meter::during(cluster, work).await.context(workload.title())?;
+    recorder.add(workload.title(), figures);
+    Ok(())
+}
+
 /// The workloads of a part. The variations of `Plain` repeat only the most affected ones.
-fn workloads(part: Part) -> &'static [Workload] {
+pub(crate) fn workloads(part: Part) -> &'static [Workload] {
     match part {
+        Part::Memory => &[
+            Workload::Linearizable,
+            Workload::SinglePut,
+            Workload::Put,
+            Workload::Txn,
+            Workload::LeaseGrant,
+        ],
         Part::Tls => &[Workload::Linearizable, Workload::SinglePut, Workload::Put],
         Part::SlowFsync => &[Workload::SinglePut, Workload::Put],
         Part::Aged => &[Workload::Linearizable, Workload::Put],
@@ -68,14 +97,9 @@ async fn closed_loop(
     workload: Workload,
     options: &PublishOptions,
 ) -> Result<Figures> {
-    let count = if workload == Workload::SinglePut { 1 } else { CLIENTS };
-    let channels = connect_leader_first(cluster, CONNECTIONS.min(count as usize)).await?;
-
     let window = Arc::new(Window::default());
     let mut clients = JoinSet::new();
-    for (id, channel) in (0..count).zip(channels.iter().cycle()) {
-        let leases = LeaseClient::new(channel.clone());
-        let client = Client { id, kv: kv(channel), leases, workload, revision: 0 };
+    for client in connect_clients(cluster, workload).await? {
         clients.spawn(client.run(window.clone()));
     }
     tokio::time::sleep(options.scaled(WARM_UP)).await;
@@ -91,6 +115,17 @@ async fn closed_loop(
     let calls: Result<Sample> = clients.join_all().await.into_iter().collect();
     meter::add_calls(&mut figures, &calls?);
     Ok(figures)
+}
+
+async fn connect_clients(cluster: &Cluster, workload: Workload) -> Result<Vec<Client>> {
+    let count = if workload == Workload::SinglePut { 1 } else { CLIENTS };
+    let channels = connect_leader_first(cluster, CONNECTIONS.min(count as usize)).await?;
+
+    let clients = (0..count).zip(channels.iter().cycle()).map(|(id, channel)| {
+        let leases = LeaseClient::new(channel.clone());
+        Client { id, kv: kv(channel), leases, workload, revision: 0 }
+    });
+    Ok(clients.collect())
 }
 
 /// The measurement window. All clients are active throughout it.
@@ -125,6 +160,16 @@ impl Client {
                 sample.add_latency(begin.elapsed());
             }
         }
+    }
+
+    /// Sends `count` requests, one after another.
+    async fn send(mut self, count: u64) -> Result<()> {
+        let mut random = self.id;
+        for _ in 0..count {
+            random = mix(random);
+            self.call(random).await?;
+        }
+        Ok(())
     }
 
     async fn call(&mut self, random: u64) -> Result<()> {
