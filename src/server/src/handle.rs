@@ -8,13 +8,16 @@ use crate::metrics::Metrics;
 use crate::pacing::CheckpointSchedule;
 use crate::service::{
     Abandoned, AuthService, Backups, ClusterService, ElectionService, KeepAlives, KvService,
-    LeaseService, LockService, MaintenanceService, WatchService,
+    LeaseService, LockService, MaintenanceService, Proposer, WatchService,
 };
 use crate::settings::Settings;
 use crate::space::Space;
 use crate::state::{Repairs, State, SweepProgress, Watchers, Writer};
 use crate::transport::streams::Peers;
 use detcd_env::Clock;
+use detcd_proto::Error;
+use detcd_state::apply::request::Op;
+use detcd_state::auth::Identity;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
@@ -85,6 +88,7 @@ pub struct Internals {
     pub(crate) keep_alives: Arc<KeepAlives>,
     pub(crate) abandoned: Arc<Abandoned>,
     pub(crate) backups: Arc<Backups>,
+    pub(crate) proposer: Arc<Proposer>,
 }
 
 /// Current queue lengths. Without any requests, all are 0 except `log_entries`.
@@ -124,9 +128,14 @@ impl Internals {
         let _full = self.inbox.try_send(Event::Tick);
     }
 
-    /// Proposes an encoded request without validation. Returns false if the member has stopped.
-    pub async fn propose_unchecked(&self, id: u64, data: bytes::Bytes) -> bool {
-        self.inbox.send(Event::Propose { id, data, may_resend: true }).await.is_ok()
+    /// Proposes an anonymous request without validation, and waits until it is applied.
+    ///
+    /// # Errors
+    /// Fails if the request times out, the member stops, or the state machine rejects the request.
+    pub async fn propose_unchecked(&self, op: Op) -> Result<(), Error> {
+        let now = self.proposer.context.clock.now();
+        self.proposer.send_and_await_apply(&Identity::Anonymous, op, None, now).await?;
+        Ok(())
     }
 
     /// Asks the consensus task to rewrite the WAL. Returns false if the member has stopped.

@@ -13,9 +13,7 @@ use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::v3electionpb::{LeaderKey, ProclaimRequest, ResignRequest};
 use detcd_proto::v3lockpb::UnlockRequest;
 use detcd_server::{Caller, Server};
-use detcd_state::apply::request;
 use detcd_state::apply::request::Op;
-use detcd_state::auth::Identity;
 use driver::{CALLS, check_every_recovery, end_to_end, start};
 use proptest::prelude::*;
 use prost::Message;
@@ -115,10 +113,9 @@ fn removal_of_member_zero_is_rejected() {
 }
 
 /// Puts an entry into the log that clients can no longer send.
-async fn propose_unchecked(server: &Server, op: Op) {
-    let id = 1;
-    let data = request::encode(id, &Identity::Anonymous, op);
-    assert!(server.handle().internals.propose_unchecked(id, data).await, "member has stopped");
+async fn propose_unchecked(machine: &Machine, server: &Server, op: Op) {
+    let handle = server.handle();
+    machine.run(handle.internals.propose_unchecked(op)).await.expect("entry should be applied");
 }
 
 fn put_empty_key(value: &'static str, lease: i64) -> Op {
@@ -135,8 +132,12 @@ fn invalid_entries_of_an_earlier_release_survive_every_recovery() {
 
         let delete = Op::DeleteRange(pb::DeleteRangeRequest::default());
         let txn = pb::TxnRequest::decode(&nested_txn(50)[..]).expect("maximum depth should decode");
-        propose_unchecked(&server, Op::LeaseGrant(pb::LeaseGrantRequest { ttl: 9_000, id: 7 }))
-            .await;
+        propose_unchecked(
+            &machine,
+            &server,
+            Op::LeaseGrant(pb::LeaseGrantRequest { ttl: 9_000, id: 7 }),
+        )
+        .await;
         for op in [
             put_empty_key("a", 0),
             delete.clone(),
@@ -144,14 +145,15 @@ fn invalid_entries_of_an_earlier_release_survive_every_recovery() {
             Op::Txn(txn),
             put_empty_key("c", 0),
         ] {
-            propose_unchecked(&server, op).await;
+            propose_unchecked(&machine, &server, op).await;
         }
         check_every_recovery(&machine, server).await;
 
         let machine = Machine::with_manual_clock();
         let server = start(&machine).await;
-        propose_unchecked(&server, put_empty_key("a", 0)).await;
-        propose_unchecked(&server, delete).await;
+        propose_unchecked(&machine, &server, put_empty_key("a", 0)).await;
+        propose_unchecked(&machine, &server, delete).await;
+        assert_eq!(server.handle().state.read().store.revision(), 3);
         check_every_recovery(&machine, server).await;
     });
 }

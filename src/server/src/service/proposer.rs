@@ -136,7 +136,7 @@ impl Proposer {
     }
 
     /// Sends a request to the consensus task and waits for the applier's response.
-    async fn send_and_await_apply(
+    pub(crate) async fn send_and_await_apply(
         &self,
         identity: &Identity,
         op: Op,

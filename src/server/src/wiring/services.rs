@@ -211,6 +211,7 @@ impl Handles {
             keep_alives: shared.keep_alives.clone(),
             abandoned: shared.abandoned.clone(),
             backups: shared.backups.clone(),
+            proposer: shared.proposer.clone(),
             #[cfg(test)]
             quarantine: self.quarantine.clone(),
         }
