@@ -211,9 +211,13 @@ fn the_alarm_of_a_removed_member_is_cleared() {
 #[test]
 fn the_inputs_of_the_fuzz_corpus_survive_every_recovery() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/fuzz_end_to_end");
-    let inputs = std::fs::read_dir(corpus).unwrap();
+    let inputs = Vec::from_iter(std::fs::read_dir(corpus).unwrap());
+    assert!(!inputs.is_empty());
+
     for input in inputs {
-        let bytes = std::fs::read(input.unwrap().path()).unwrap();
+        let path = input.unwrap().path();
+        println!("replaying {}", path.display());
+        let bytes = std::fs::read(path).unwrap();
         on_a_small_stack(async move { end_to_end(&bytes).await });
     }
 }
