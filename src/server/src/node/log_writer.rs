@@ -269,7 +269,10 @@ impl LogWriter {
         let is_kept = match message.payload {
             Payload::Vote { .. } => self.vote.vote == message.from,
             Payload::VoteResponse { granted: true } => self.vote.vote == message.to,
-            Payload::AppendResponse { index, reject: None } => index <= self.wal.last_index(),
+            Payload::AppendResponse { index, reject: None }
+            | Payload::RecoveringAppendResponse { index, reject: None } => {
+                index <= self.wal.last_index()
+            }
             _ => return true,
         };
         message.term < self.vote.term || (message.term == self.vote.term && is_kept)
