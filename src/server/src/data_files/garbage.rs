@@ -152,8 +152,9 @@ pub(super) struct Garbage {
 }
 
 impl Garbage {
-    /// Counts a dead record. Returns false if it is newer than all files.
-    pub(super) fn count(&mut self, swept: &Swept) -> bool {
+    /// Counts a dead record against the file that holds it. Returns false if it is newer than all
+    /// files.
+    pub(super) fn charge_to_file(&mut self, swept: &Swept) -> bool {
         let revision = (swept.revision.main, swept.revision.sub);
         let position =
             self.files.partition_point(|file| (file.meta.last.main, file.meta.last.sub) < revision);

@@ -224,7 +224,7 @@ impl Loader {
             }
 
             for swept in self.restore.take_swept() {
-                assert!(self.garbage.count(&swept), "{swept:?} is in no data file");
+                assert!(self.garbage.charge_to_file(&swept), "{swept:?} is in no data file");
             }
             self.check_memory()?;
             yield_now().await;

@@ -244,7 +244,8 @@ impl DataFileTable {
         let inner = &mut *self.lock();
         inner.current.swept = complete;
         for record in swept {
-            if inner.current.count(&record) {
+            let is_in_data_file = inner.current.charge_to_file(&record);
+            if is_in_data_file {
                 continue;
             }
 
