@@ -373,9 +373,11 @@ impl Plan {
         }
     }
 
-    /// The plan of a run in which a majority loses data. Its faults derive from the seed.
+    /// The plan of a run in which a majority loses data. It has no actions, because the runner's
+    /// `majority_data_loss` module takes over the run and derives its own faults from the seed.
     pub fn majority_data_loss(seed: u64) -> Plan {
         let mut plan = Plan::generate(seed, Some(Mode::Safety));
+        // Like the post-heal scripts, that module needs the production timeouts.
         plan.options.thresholds.short_timeouts = false;
         Plan {
             majority_data_loss: true,

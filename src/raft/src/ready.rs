@@ -91,10 +91,10 @@ impl Write {
 ///
 /// The following order applies both within a `Ready` and across successive ones:
 ///
-/// 1. `messages` may be sent immediately, before anything in this `Ready` is written. They are the
-///    leader's appends and heartbeats, rejections, pre-votes and read confirmations, none of which
-///    implies durability. A leader may send an append before its own fsync because it counts itself
-///    only after `persisted`.
+/// 1. `messages` may be sent immediately, before anything in this `Ready` is written. Most promise
+///    no durability, such as appends, heartbeats, rejections and pre-votes. A vote or an
+///    acknowledgment is among them only if everything is already durable. A leader may send an
+///    append before its own fsync because it counts itself only after `persisted`.
 /// 2. `write` goes to stable storage, in `seq` order. Several writes may share one fsync (group
 ///    commit). Within a write, `reset_to` comes first, then `hard_state` and `entries`. A crash may
 ///    leave any prefix of a write; no part of it counts until all of it is durable. An empty write

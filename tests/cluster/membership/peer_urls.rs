@@ -199,8 +199,10 @@ async fn stall_handshakes(cluster: &mut Cluster, index: usize) -> String {
     flag
 }
 
+/// Three kinds of peer connection have their own timeouts: the corruption check at startup,
+/// replication, and the snapshot transfer to a new member. A slow handshake must fail none of them.
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_operates_despite_slow_peer_handshakes() {
+async fn members_start_replicate_and_join_despite_slow_peer_handshakes() {
     let certificates = Certificates::new().unwrap();
     let peer_flags = certificates.peer_flags();
     let mut flags: Vec<&str> = peer_flags.iter().map(String::as_str).collect();

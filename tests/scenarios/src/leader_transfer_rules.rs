@@ -164,11 +164,14 @@ fn write_that_needs_several_slow_fsyncs_requires_a_transfer() {
     });
 }
 
+/// A successor would need a second vote. It cannot reach the other follower, and m0 cannot fsync a
+/// vote.
 #[test]
 fn stalled_leader_stays_if_no_successor_could_be_elected() {
     Scenario::new().run(async |cluster| {
         lead_from_m0(&cluster).await;
         cluster.partition(&[1], &[2]);
+        // Wait until the followers have reported the failed link to the leader.
         sleep(secs(2)).await;
 
         cluster.stall_fsync(0);

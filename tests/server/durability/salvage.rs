@@ -163,19 +163,28 @@ fn the_loss_from_a_flipped_bit_depends_on_its_place_in_the_log() {
     assert!(holes.contains(&KNOWN_LOSS) && !holes.contains(&Loss::Unknown), "{found:?}");
 }
 
-/// Unreadable sectors, deleted segments and truncated segments are all salvaged. The later in the
-/// log the corruption occurs, the more severe the recorded loss.
 #[test]
-fn bad_sectors_and_lost_segments_are_detected() {
-    assert!(losses(log_offsets(256), SimDisk::make_unreadable).contains(&Loss::Unknown));
+fn bad_sector_can_make_the_extent_of_the_loss_unknown() {
+    let found = losses(log_offsets(256), SimDisk::make_unreadable);
 
-    // This step yields each segment once.
-    let found = losses(log_offsets(usize::MAX), |disk, path, _| disk.unlink(path));
+    assert!(found.contains(&Loss::Unknown), "{found:?}");
+}
+
+#[test]
+fn loss_from_a_deleted_segment_is_more_severe_the_newer_the_segment() {
+    let each_segment_once = log_offsets(usize::MAX);
+    let found = losses(each_segment_once, |disk, path, _| disk.unlink(path));
+
     assert_eq!(found, [Loss::None, KNOWN_LOSS, Loss::Unknown]);
+}
 
-    // Truncation at a batch boundary in the last segment looks like the end of the log.
-    let within = log_offsets(40).map(|(path, offset)| (path, offset + 3));
-    assert_eq!(losses(within, SimDisk::truncate), [Loss::None, KNOWN_LOSS, Loss::Unknown]);
+#[test]
+fn loss_from_a_truncated_segment_is_more_severe_the_later_the_truncation() {
+    // Adding 3 avoids the batch boundaries, where truncation would look like the end of the log.
+    let within_batches = log_offsets(40).map(|(path, offset)| (path, offset + 3));
+    let found = losses(within_batches, SimDisk::truncate);
+
+    assert_eq!(found, [Loss::None, KNOWN_LOSS, Loss::Unknown]);
 }
 
 /// The vote is stored twice. A flipped bit in one copy loses nothing. With both copies corrupt, the

@@ -355,8 +355,7 @@ impl Raft {
     }
 
     /// Checks a proposed membership change: the leader must have applied its previous one, and
-    /// have committed an entry of its own term. `check_commit` and `applied` are the leader's
-    /// indexes.
+    /// have committed an entry of its own term. `commit` and `applied` are the leader's indexes.
     fn check_proposed_change(
         &mut self,
         change: ProposedChange,

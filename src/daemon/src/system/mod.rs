@@ -157,8 +157,9 @@ impl Host for System {
             let tls = tls::Ports::open(config, self.clock.clone())?;
             *self.certificates.lock() = tls.files;
 
-            // The files were just read, so an error means that one is being replaced. Defer the
-            // warning to the next startup.
+            // The daemon warns if the peer CAs also accept client certificates, or if that is
+            // unknown (`None`). The files were just read, so an error means that one is being
+            // replaced, and the warning is left to the next startup.
             let shares_ca = tls::shares_ca(&config.tls, self.clock.wall()).unwrap_or(Some(false));
             *self.shares_ca.lock() = shares_ca;
 
