@@ -81,6 +81,35 @@ fn old_directory_of_a_moved_leader_exits() {
     assert_old_directory_exits(2, /* updates_flags */ true);
 }
 
+/// No probe can find the moved member, so only the peers' member list reveals the old directory.
+#[test]
+fn old_directory_does_not_replace_a_moved_member_that_is_down() {
+    Scenario::new().run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        let old_directory = cluster.copy_disk(2);
+        cluster.move_member(2, /* updates_flags */ true);
+
+        let client = cluster.client(0);
+        let peer_ur_ls = vec!["http://10.0.0.3:2381".to_string()];
+        client.call(pb::MemberUpdateRequest { id: cluster.id(2), peer_ur_ls }).await.unwrap();
+        sleep(secs(5)).await;
+        put_keys(&cluster.client(2), 3).await;
+        cluster.stop(2).await;
+
+        // The second start finds the loss that the first one has recorded.
+        for _ in 0..2 {
+            let error = timeout(secs(10), cluster.run_old_directory(2, &old_directory)).await;
+            assert!(error.is_some_and(|error| error.contains("appears to be an outdated copy")));
+        }
+
+        // The moved member has lost nothing, so it can form a quorum with m0.
+        cluster.stop(1).await;
+        cluster.restart(2);
+        eventually(secs(10), async || client.put("k", "v").await.is_ok()).await;
+        assert_keys(&cluster.client(2), 3).await;
+    });
+}
+
 /// The old directory and m1 both lack the last writes, and would otherwise form a quorum.
 #[test]
 fn old_directory_exits_while_the_cluster_has_no_leader() {

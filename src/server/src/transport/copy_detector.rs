@@ -6,23 +6,23 @@
 //!
 //! - The other process [`supersedes`] it. That process is running, counts toward quorum, and has a
 //!   log that is at least as up to date, so it can do everything that this one could.
-//! - It has lost log entries, and advertises only URLs that are unknown to a cluster that has a
-//!   leader. It does not count toward quorum, and the cluster has one without it.
+//! - It has lost log entries, and is not at a listed peer URL of a cluster that has a leader. It
+//!   does not count toward quorum, and the cluster has one without it.
 //!
 //! Neither case stops the last process of a member that counts toward quorum. A process that exits
 //! must also leave the other one usable: if it acknowledged an entry that the other lacks, the
 //! leader would conclude that the other has lost data. It therefore stays out of Raft once it is
-//! superseded, and while a probe could still arrive after it has discovered a loss.
+//! superseded. After it discovers a loss, it also stays out until a probe has had time to arrive
+//! and its peers have confirmed its address.
 
 use super::streams::Peers;
 use crate::consensus::RaftStatus;
 use crate::context::Context;
 use crate::lifecycle::{Lifecycle, StopReason};
 use crate::state::State;
-use detcd_env::Signal;
+use detcd_env::{MonotonicTime, Signal};
 use detcd_net::Route;
 use detcd_proto::raftpb::{InfoRequest, Process};
-use detcd_state::membership::member_id;
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,8 +34,8 @@ const CHECKS_PER_ELECTION: u32 = 4;
 const PROBE_ELECTIONS: u32 = 2;
 /// The polling interval while the WAL is replayed at startup.
 const REPLAY_POLL: Duration = Duration::from_millis(50);
-/// How long recovery stays blocked before the process stops. This allows the `prober` to refresh
-/// the member list, and the log writer to record the loss for the next startup.
+/// How long recovery stays blocked before the process stops. This allows a `member update` to take
+/// effect, and the log writer to record the loss for the next startup.
 const GRACE_PERIOD: Duration = Duration::from_secs(4);
 
 const GUIDE: &str = "docs/operations/copies.md";
@@ -49,9 +49,8 @@ pub(crate) struct CopyDetector {
     pub(crate) peers: Arc<Peers>,
     /// A random number that this process includes in its probes and their responses.
     pub(crate) process_id: u64,
-    /// Whether this process has been found at an address of the member. It is never reset, because
-    /// `member update` may list a URL before the member moves there.
-    pub(crate) has_known_address: Signal<bool>,
+    /// The loss that this process may recover from, identified by the time of its discovery.
+    pub(crate) recoverable_loss: Signal<Option<MonotonicTime>>,
     /// Whether this process is exiting in favor of another one.
     pub(crate) is_superseded: Signal<bool>,
 }
@@ -91,9 +90,8 @@ impl CopyDetector {
     /// Whether this process, which has lost log entries, must stay out of Raft because it may be a
     /// copy. Recovering the entries would let it take the other process's place.
     pub(crate) fn blocks_recovery(&self) -> bool {
-        let now = self.context.clock.now();
-        let lost_at = self.status.view().log_lost_at.unwrap_or(now);
-        now < lost_at + self.probe_timeout() || self.has_unknown_address()
+        let lost_at = self.status.view().log_lost_at;
+        lost_at.is_none() || lost_at != self.recoverable_loss.get()
     }
 
     /// Handles a probe, and stops this process if the sender supersedes it. Returns the state of
@@ -115,7 +113,7 @@ impl CopyDetector {
             route = self.wait_for_original() => {
                 self.stop_superseded(self.explain_duplicate(&route));
             }
-            () = self.recovery_stays_blocked() => {
+            () = self.recovery_is_denied() => {
                 self.lifecycle.stop(StopReason::Failed(self.explain_outdated()));
             }
         }
@@ -141,7 +139,6 @@ impl CopyDetector {
         let connected_by = clock.now() + settings.election_timeout;
         loop {
             let listed = self.listed_urls();
-            self.record_known_address(&listed);
 
             // A copy of the only voter commits on its own, so its log says nothing about the
             // original's.
@@ -155,10 +152,7 @@ impl CopyDetector {
 
             if !is_alone && is_suspect && listed != verified_urls {
                 match self.probe(&listed).await {
-                    Responder::ThisProcess => {
-                        self.has_known_address.set(true);
-                        verified_urls = listed;
-                    }
+                    Responder::ThisProcess => verified_urls = listed,
                     Responder::OtherProcess(route, other) => {
                         if supersedes(&other, &self.own_process(), /* is_other_listed */ true) {
                             return route;
@@ -172,26 +166,66 @@ impl CopyDetector {
         }
     }
 
-    /// Completes when an unknown address has blocked recovery for the grace period although the
-    /// cluster has a leader. Without one, the member list may be outdated, and an operator could
-    /// not correct it.
-    async fn recovery_stays_blocked(&self) {
-        let is_blocked = || self.status.view().log_lost_at.is_some() && self.has_unknown_address();
-        while !is_blocked() {
-            self.context.clock.sleep(self.context.settings.election_timeout).await;
-        }
-        tracing::warn!(
-            "log recovery is paused until this member's peer URL is found in the member list \
-             ({GUIDE})"
-        );
-
+    /// Decides after each loss of log entries whether this process may recover them. Completes if
+    /// it must exit instead.
+    async fn recovery_is_denied(&self) {
+        let Context { clock, settings, .. } = &*self.context;
         loop {
-            self.context.clock.sleep(GRACE_PERIOD).await;
-            let has_leader = self.peers.newest_info().is_some_and(|info| info.leader != 0);
-            if has_leader && is_blocked() {
+            let Some(lost_at) = self.status.view().log_lost_at.filter(|_| self.blocks_recovery())
+            else {
+                clock.sleep(settings.election_timeout).await;
+                continue;
+            };
+
+            clock.sleep_until(lost_at + self.probe_timeout()).await;
+            if !self.await_listed_address().await {
                 return;
             }
+            self.recoverable_loss.set(Some(lost_at));
         }
+    }
+
+    /// Waits until the peers confirm that this process is at the member's address. Returns false if
+    /// they list another address for the whole grace period, and have a leader. Without one, their
+    /// list may be outdated, and an operator could not correct it.
+    async fn await_listed_address(&self) -> bool {
+        let Context { clock, settings, .. } = &*self.context;
+        let mut unlisted_since = None;
+        loop {
+            // This process's own list proves nothing, because an old directory lists its old URL.
+            let responses = self.peers.refresh_infos(self.probe_timeout()).await;
+            let listed = self.listed_urls();
+            // Without a connection from this process, peers can know only its listed address.
+            if listed.is_empty() || self.peers.is_inbound_only() {
+                return true;
+            }
+
+            if !responses.is_empty() {
+                if self.is_at(&listed).await {
+                    return true;
+                }
+
+                let since = *unlisted_since.get_or_insert_with(|| {
+                    tracing::warn!(
+                        "log recovery is paused until this member's peer URL is found in the \
+                         member list ({GUIDE})"
+                    );
+                    clock.now()
+                });
+                let has_leader = responses.iter().any(|info| info.leader != 0);
+                if has_leader && clock.now() >= since + GRACE_PERIOD {
+                    return false;
+                }
+            }
+            clock.sleep(settings.election_timeout / CHECKS_PER_ELECTION).await;
+        }
+    }
+
+    /// Whether this process advertises one of these URLs, or responds there. Operators often leave
+    /// the `--initial-*` flags unchanged after a move.
+    async fn is_at(&self, urls: &[String]) -> bool {
+        self.context.settings.peer_urls.iter().any(|url| urls.contains(url))
+            || matches!(self.probe(urls).await, Responder::ThisProcess)
     }
 
     fn probe_timeout(&self) -> Duration {
@@ -217,13 +251,6 @@ impl CopyDetector {
         process.cluster_id == settings.cluster_id && process.member_id == settings.member_id
     }
 
-    /// Whether the member is listed, and this process has never been found at one of its addresses.
-    fn has_unknown_address(&self) -> bool {
-        let listed = self.listed_urls();
-        self.record_known_address(&listed);
-        !listed.is_empty() && !self.has_known_address.get()
-    }
-
     /// This member's peer URLs in the newest known member list, or none if it is not listed yet.
     fn listed_urls(&self) -> Vec<String> {
         let own_id = self.context.settings.member_id;
@@ -237,18 +264,6 @@ impl CopyDetector {
             Some(_) | None => state.members.get(own_id),
         };
         member.map(|member| member.peer_urls.clone()).unwrap_or_default()
-    }
-
-    /// Records whether this process advertises a listed URL, or the URLs from which its member ID
-    /// was derived. Operators often leave the `--initial-*` flags unchanged after a move.
-    fn record_known_address(&self, listed: &[String]) {
-        let settings = &self.context.settings;
-        let token = &settings.flags.initial_cluster_token;
-        if settings.peer_urls.iter().any(|url| listed.contains(url))
-            || member_id(&settings.peer_urls, token, None) == settings.member_id
-        {
-            self.has_known_address.set(true);
-        }
     }
 
     /// Requests the status at every address of these URLs.
@@ -284,8 +299,8 @@ impl CopyDetector {
         format!(
             "this data directory is an outdated copy of member {}, which is running at another \
              address with a more complete log. Keep both directories until the cluster is healthy. \
-             If the member has moved, disable this service and run `detcdctl member update` \
-             ({GUIDE})",
+             If the member has moved away from this machine, disable this service and run \
+             `detcdctl member update` ({GUIDE})",
             self.state.describe_member(self.context.settings.member_id),
         )
     }

@@ -11,6 +11,7 @@ use detcd_proto::raftpb::{
     HealthReport, InfoRequest, InfoResponse, Member, PeerHeader, ReachedMember,
 };
 use detcd_raft::{Message, NodeId};
+use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -213,14 +214,42 @@ impl Peers {
 
     /// Whether this process has connected to a peer, but no peer has connected to this process.
     pub(super) fn is_outbound_only(&self) -> bool {
-        let peers = self.lock();
-        let is_dialed = peers.values().any(|LinkedPeer { peer, .. }| {
-            peer.is_in_contact() && peer.activity().received_on == StreamKind::Push
-        });
-        !is_dialed && peers.values().any(|linked| linked.peer.connection.get().is_some())
+        !self.is_dialed() && self.has_outbound_connection()
     }
 
-    /// Of the peers' last responses to the `prober`, the one with the highest applied index.
+    /// Whether a peer has connected to this process, but this process has connected to no peer.
+    pub(super) fn is_inbound_only(&self) -> bool {
+        self.is_dialed() && !self.has_outbound_connection()
+    }
+
+    fn is_dialed(&self) -> bool {
+        self.lock().values().any(|LinkedPeer { peer, .. }| {
+            peer.is_in_contact() && peer.activity().received_on == StreamKind::Push
+        })
+    }
+
+    fn has_outbound_connection(&self) -> bool {
+        self.lock().values().any(|linked| linked.peer.connection.get().is_some())
+    }
+
+    /// Requests the status of all peers concurrently. Records and returns the responses that arrive
+    /// within `timeout`.
+    pub(super) async fn refresh_infos(&self, timeout: Duration) -> Vec<InfoResponse> {
+        let ids: Vec<NodeId> = self.lock().keys().copied().collect();
+        let requests = ids.into_iter().map(async |id| {
+            let info = self.handles.context.clock.within(timeout, self.info(id)).await??.ok()?;
+            // The address may have been reassigned to another member.
+            (info.member_id == id).then_some(info)
+        });
+
+        let infos: Vec<InfoResponse> = join_all(requests).await.into_iter().flatten().collect();
+        for info in &infos {
+            self.record_info(info.clone());
+        }
+        infos
+    }
+
+    /// Of the peers' last status responses, the one with the highest applied index.
     pub(super) fn newest_info(&self) -> Option<InfoResponse> {
         let probed = self.probed.lock();
         probed.values().max_by_key(|info| info.applied).cloned()

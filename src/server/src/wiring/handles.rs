@@ -249,7 +249,7 @@ impl ServiceHandles {
             lifecycle: handles.lifecycle.clone(),
             peers: handles.peers.clone(),
             process_id: handles.process_id,
-            has_known_address: Signal::new(false),
+            recoverable_loss: Signal::new(None),
             is_superseded: Signal::new(false),
         });
 
