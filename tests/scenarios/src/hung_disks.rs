@@ -183,6 +183,23 @@ fn queued_writes_time_out_while_nothing_commits() {
     });
 }
 
+/// The other members keep committing, so only the follower's disk shows that its queue is stuck.
+#[test]
+fn queued_writes_time_out_on_a_follower_whose_disk_hangs() {
+    Scenario::new().flag("memory-limit-bytes", 2 * MEMORY_LIMIT_BYTES).run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        cluster.stall_fsync(1);
+
+        let client = cluster.client(1).with_timeout(secs(60));
+        let puts = join_all((0..60).map(|_| client.put("large", vec![b'v'; 500_000])));
+
+        // A write waits for up to two request timeouts in the queue, and another one in Raft.
+        for result in timeout(secs(23), puts).await.expect("all puts should end") {
+            assert_eq!(result.unwrap_err(), "etcdserver: request timed out");
+        }
+    });
+}
+
 #[test]
 fn follower_that_cannot_apply_stops_accepting_entries() {
     let scenario = Scenario::new().flag("memory-limit-bytes", MEMORY_LIMIT_BYTES);

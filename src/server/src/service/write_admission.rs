@@ -11,6 +11,7 @@ use crate::context::Context;
 use crate::lifecycle::Lifecycle;
 use crate::pacing::CheckpointSchedule;
 use crate::space::Space;
+use detcd_env::DiskMonitor;
 use detcd_proto::{Error, Result};
 use detcd_state::apply::operations;
 use detcd_state::apply::request::Op;
@@ -25,6 +26,7 @@ pub(crate) struct WriteAdmission {
     pub(crate) pending: Arc<PendingTable>,
     pub(crate) space: Arc<Space>,
     pub(crate) checkpoints: Arc<CheckpointSchedule>,
+    pub(crate) disk_monitor: Option<Arc<DiskMonitor>>,
 }
 
 impl WriteAdmission {
@@ -34,7 +36,7 @@ impl WriteAdmission {
     ///
     /// # Errors
     /// Fails like [`write_memory::reserve`], or with `NoLeader` or `Timeout` if the write has to
-    /// wait and the log has stalled.
+    /// wait and the log or the disk has stalled.
     pub(crate) async fn admit(&self, permit: &Permit, op: &Op) -> Result<QueueSlot> {
         let mut apply_bytes = 0;
         if write_memory::may_need_memory(op) && !permit.is_internal() {
@@ -83,6 +85,7 @@ impl WriteAdmission {
         while self.is_checkpoint_late(added_bytes) {
             self.lifecycle.check_running()?;
             self.check_log_advances()?;
+            self.check_disk_responds()?;
             let next = self.checkpoints.wait_for(self.checkpoints.newest() + 1);
             self.context.clock.within(self.context.settings.election_timeout, next).await;
         }
@@ -90,7 +93,7 @@ impl WriteAdmission {
     }
 
     /// Waits until the fair queue lets a write begin. After each request timeout, it fails if there
-    /// is no leader or the log has stalled.
+    /// is no leader, or the log or the disk has stalled.
     async fn await_slot(&self, queue_slot: &mut QueueSlot) -> Result<()> {
         let timeout = self.context.settings.request_timeout();
         while self.context.clock.within(timeout, queue_slot.ready()).await.is_none() {
@@ -98,10 +101,22 @@ impl WriteAdmission {
                 return Err(Error::NoLeader);
             }
             self.check_log_advances()?;
+            self.check_disk_responds()?;
         }
 
         // The slot may be free only because the writes ahead of this one have timed out.
         self.check_log_advances()
+    }
+
+    /// Fails if a disk operation has been pending for a whole request timeout. The other members
+    /// may still commit, but this one can then neither apply entries nor finish a checkpoint.
+    fn check_disk_responds(&self) -> Result<()> {
+        let oldest = self.disk_monitor.as_ref().and_then(|monitor| monitor.oldest());
+        let timeout = self.context.settings.request_timeout();
+        if oldest.is_some_and(|operation| operation.age >= timeout) {
+            return Err(Error::Timeout);
+        }
+        Ok(())
     }
 
     /// Fails if entries have been waiting for a whole request timeout and none was committed. A

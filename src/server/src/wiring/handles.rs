@@ -25,7 +25,7 @@ use crate::transport::copy_detector::CopyDetector;
 use crate::transport::peer::PeerHandles;
 use crate::transport::streams::Peers;
 use detcd_env::locks::Mutex;
-use detcd_env::{Disk, Env, Secrets, Signal};
+use detcd_env::{Disk, DiskMonitor, Env, Secrets, Signal};
 use detcd_proto::raftpb::Member;
 use detcd_state::watch::Hub;
 use detcd_storage::DataDir;
@@ -37,6 +37,7 @@ use tokio::sync::mpsc;
 pub(super) struct Handles {
     pub(super) context: Arc<Context>,
     pub(super) disk: Arc<dyn Disk>,
+    pub(super) disk_monitor: Option<Arc<DiskMonitor>>,
     pub(super) secrets: Arc<dyn Secrets>,
     pub(super) rng: Arc<SharedRng>,
     pub(super) state: Arc<State>,
@@ -120,6 +121,7 @@ impl Handles {
         Handles {
             context,
             disk: env.disk.clone(),
+            disk_monitor: config.disk_monitor.clone(),
             secrets: env.secrets.clone(),
             process_id: rng.next_id(&*env.clock),
             rng,
@@ -157,6 +159,7 @@ impl Handles {
             pending: self.pending.clone(),
             space: self.space.clone(),
             checkpoints: self.checkpoints.clone(),
+            disk_monitor: self.disk_monitor.clone(),
         };
         let feature_versions = FeatureVersions {
             context: self.context.clone(),
