@@ -186,7 +186,7 @@ fn queued_writes_time_out_while_nothing_commits() {
 /// The other members keep committing, so only the follower's disk shows that its queue is stuck.
 #[test]
 fn queued_writes_time_out_on_a_follower_whose_disk_hangs() {
-    Scenario::new().flag("memory-limit-bytes", 2 * MEMORY_LIMIT_BYTES).run(async |cluster| {
+    Scenario::new().flag("memory-limit-bytes", 8 * MEMORY_LIMIT_BYTES).run(async |cluster| {
         cluster.move_leader(0).await.unwrap();
         cluster.stall_fsync(1);
 
@@ -197,6 +197,26 @@ fn queued_writes_time_out_on_a_follower_whose_disk_hangs() {
         for result in timeout(secs(23), puts).await.expect("all puts should end") {
             assert_eq!(result.unwrap_err(), "etcdserver: request timed out");
         }
+    });
+}
+
+#[test]
+fn write_that_waits_for_a_hung_checkpoint_times_out() {
+    let scenario = Scenario::new().members(1).flag("memory-limit-bytes", MEMORY_LIMIT_BYTES);
+    let scenario = scenario.configure(|plan| plan.options.separate_wal_dir = true);
+    scenario.run(async |cluster| {
+        cluster.leader().await;
+        let target = Target::Member(0);
+        cluster.inject(Fault::DataStall { target, written_bytes: 1, for_ms: 60_000 });
+
+        // The WAL still works, so puts succeed until they need a checkpoint to free memory.
+        let client = cluster.client(0).with_timeout(secs(15));
+        let error = loop {
+            if let Err(error) = client.put("large", vec![b'v'; 500_000]).await {
+                break error;
+            }
+        };
+        assert_eq!(error, "etcdserver: request timed out");
     });
 }
 
