@@ -365,9 +365,13 @@ impl Checker<'_> {
             is_at_revision
                 && matches!(model.read(state, request), Some(Ok(read)) if read == *response)
         };
-        // A lease listing may also lie between two states. It then counts as the later one.
-        let amid_expiry =
-            states.windows(2).filter(|pair| is_during_expiry(&pair[0], &pair[1], response));
+        // A read may also lie within an entry that expires several leases, each in its own
+        // revision. It then counts as the later state.
+        let amid_expiry = states.windows(2).filter(|pair| {
+            let partial = state_during_expiry(&pair[0], &pair[1], revision);
+            (is_kv_request && partial.is_some_and(|state| gives_response(&&state)))
+                || is_during_expiry(&pair[0], &pair[1], response)
+        });
 
         let mut matching =
             states.iter().filter(gives_response).chain(amid_expiry.map(|pair| &pair[1])).peekable();
@@ -694,6 +698,18 @@ impl Checker<'_> {
         }
         Ok(())
     }
+}
+
+/// The keys' state at a `revision` that lies strictly between two consecutive states. Only an entry
+/// that expires several leases creates more than one revision.
+fn state_during_expiry(before: &State, after: &State, revision: i64) -> Option<State> {
+    if revision <= before.revisions.newest || revision >= after.revisions.newest {
+        return None;
+    }
+
+    let mut state = before.clone();
+    state.revisions.newest = revision;
+    Some(state)
 }
 
 /// Whether a lease listing was taken partway through an entry that expires several leases. etcd
