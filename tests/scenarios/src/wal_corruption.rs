@@ -125,3 +125,21 @@ fn corruption_before_the_end_of_the_wal_stops_a_single_member() {
         assert_keys(&cluster.client(0), KEYS).await;
     });
 }
+
+/// The remaining segments look like a complete log, so only the vote files reveal the loss.
+#[test]
+fn deleted_last_segment_stops_a_single_member() {
+    let scenario = Scenario::new().members(1);
+    scenario.configure(|plan| plan.options.wal_segment_bytes = 64 << 10).run(async |cluster| {
+        for _ in 0..20 {
+            cluster.client(0).put("k", vec![b'v'; 10_000]).await.unwrap();
+        }
+        cluster.crash(0);
+        assert!(cluster.files(0, ".wal").len() > 1);
+        last_segment(&cluster, 0).delete();
+
+        cluster.restart(0);
+        let reason = cluster.wait_for_exit(0).await;
+        assert!(reason.contains("restore a backup"), "{reason}");
+    });
+}
