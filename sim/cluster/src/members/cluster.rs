@@ -469,6 +469,12 @@ impl Cluster {
             // A script can also target a member that was removed, or has not been added yet.
             Target::Member(member) if self.plan().is_scripted => member,
             Target::Member(member) if current.contains(&member) => member,
+            // `current` lacks an initial member until some member has applied its bootstrap entry.
+            Target::Member(member)
+                if member < self.plan().options.members && !event_log.is_removed(member) =>
+            {
+                member
+            }
             Target::Member(member) => current[member % current.len()],
         }
     }
