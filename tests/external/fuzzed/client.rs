@@ -2,6 +2,8 @@
 
 use super::generate::{Form, Fuzzed};
 use crate::support::grpc;
+use detcd_proto::etcdserverpb::RangeRequest;
+use detcd_proto::etcdserverpb::kv_client::KvClient;
 use futures::{StreamExt, stream};
 use harness::grpc::RawCodec;
 use harness::http::{Connection, Request};
@@ -51,6 +53,13 @@ impl Client {
                 }
             }
         }
+    }
+
+    /// Whether `key` exists. A key that is too large to request does not.
+    pub(super) async fn has_key(&self, key: Bytes) -> bool {
+        let request = RangeRequest { key, count_only: true, ..Default::default() };
+        let response = KvClient::new(self.channel.clone()).range(request).await;
+        response.is_ok_and(|response| response.get_ref().count > 0)
     }
 
     async fn send_grpc(&mut self, fuzzed: &Fuzzed, messages: Vec<Bytes>) -> Response {

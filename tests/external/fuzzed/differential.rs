@@ -69,6 +69,13 @@ pub(super) async fn run(options: &Options, etcd_binary: &Path) -> Result<usize> 
         if !is_compared(&request) {
             continue;
         }
+
+        // detcd rewrites an existing queue key, which etcd only reads (compatibility.md).
+        if let Some(key) = request.queue_key.clone()
+            && etcd.client.has_key(key).await
+        {
+            continue;
+        }
         compared += 1;
 
         let (mut expected, mut found) =
@@ -103,8 +110,15 @@ pub(super) async fn run(options: &Options, etcd_binary: &Path) -> Result<usize> 
     Ok(kinds)
 }
 
-/// AuthStatus is the only Auth RPC compared here. `differential::users` covers the rest.
 fn is_compared(request: &Fuzzed) -> bool {
+    // Malformed JSON is not sanitized and may be a valid request without a lease. Its key would
+    // expire a minute later, at a slightly different time on each server.
+    let is_json = matches!(request.form, Form::Json { .. });
+    if request.queue_key.is_some() && request.is_malformed && is_json {
+        return false;
+    }
+
+    // AuthStatus is the only Auth RPC compared here. `differential::users` covers the rest.
     let service = request.method.parent_service();
     service.name() != "Auth" || request.method.name() == "AuthStatus"
 }
@@ -229,7 +243,7 @@ impl Differences {
     /// Counts a difference, printing the first unintended one of each kind.
     fn add(&mut self, request: &Fuzzed, etcd: &Verdict, detcd: &Verdict) {
         let call = request.method.name();
-        if let Some(reason) = known_differences::reason(call, &etcd.kind(), &detcd.kind()) {
+        if let Some(reason) = known_differences::reason(request, &etcd.kind(), &detcd.kind()) {
             *self.intended.entry(reason).or_default() += 1;
             return;
         }

@@ -1,6 +1,7 @@
 //! Generates fuzzed requests in gRPC or JSON wire format, some of them malformed.
 
 use super::json;
+use super::request_size::RequestSize;
 use prost::Message;
 use prost::bytes::Bytes;
 use prost_reflect::{DynamicMessage, MethodDescriptor, ReflectMessage};
@@ -33,6 +34,10 @@ pub(super) struct Fuzzed {
     pub(super) timeouts: Vec<Option<Duration>>,
     /// Whether the client keeps its side of the stream open.
     pub(super) open: bool,
+    pub(super) is_malformed: bool,
+    pub(super) size: RequestSize,
+    /// The key that a Lock or Campaign request writes.
+    pub(super) queue_key: Option<Bytes>,
     may_wait: bool,
     /// The messages in JSON.
     text: String,
@@ -100,9 +105,35 @@ impl Generator {
         };
 
         let may_wait = generated.may_wait();
+        let size = RequestSize::of(&generated.messages);
+        let queue_key = generated.messages.first().and_then(queue_key);
         let fuzzed::FuzzedRequest { method, timeouts, open, .. } = generated;
-        Fuzzed { number, method, form, timeouts, open, may_wait, text }
+        Fuzzed {
+            number,
+            method,
+            form,
+            timeouts,
+            open,
+            is_malformed,
+            size,
+            queue_key,
+            may_wait,
+            text,
+        }
     }
+}
+
+/// Returns the key that `message` writes, if it is a Lock or Campaign request.
+fn queue_key(message: &DynamicMessage) -> Option<Bytes> {
+    if !["LockRequest", "CampaignRequest"].contains(&message.descriptor().name()) {
+        return None;
+    }
+
+    let name = message.get_field_by_name("name")?;
+    let lease = message.get_field_by_name("lease")?.as_i64()?;
+    let sign = if lease < 0 { "-" } else { "" };
+    let suffix = format!("/{sign}{:x}", lease.unsigned_abs());
+    Some([name.as_bytes()?, suffix.as_bytes()].concat().into())
 }
 
 /// Corrupts or truncates an encoded message. If the result still decodes, it is sanitized.

@@ -1,5 +1,20 @@
 //! Intentional or insignificant differences between etcd's and detcd's responses.
 
+use super::generate::{Form, Fuzzed};
+
+/// The limits in docs/reference/compatibility.md, with the default `--max-txn-ops`.
+const TXN_DEPTH_MAX: usize = 32;
+const TXN_OPS_MAX: usize = 4 * 128;
+const LIST_LENGTH_MAX: usize = 1024;
+
+/// The errors that depend on the stored data, of which one transaction may cause several.
+const TXN_STATE_ERRORS: [&str; 4] = [
+    "InvalidArgument etcdserver: key not found",
+    "NotFound etcdserver: requested lease not found",
+    "OutOfRange etcdserver: mvcc: required revision has been compacted",
+    "OutOfRange etcdserver: mvcc: required revision is a future revision",
+];
+
 struct Difference {
     /// The method name, or `ANY`.
     call: &'static str,
@@ -91,11 +106,37 @@ const INTENDED: &[Difference] = &[
 ];
 
 /// Returns the reason why this pair of responses is acceptable, or `None` if it is not.
-pub(super) fn reason(call: &str, etcd: &str, detcd: &str) -> Option<&'static str> {
+pub(super) fn reason(request: &Fuzzed, etcd: &str, detcd: &str) -> Option<&'static str> {
+    if is_rejected_for_its_size(request, detcd) {
+        return Some("a very large request (docs/reference/compatibility.md)");
+    }
+
+    // `differential::requests_and_watches` checks detcd's choice against an older etcd.
+    let call = request.method.name();
+    if call == "Txn" && TXN_STATE_ERRORS.contains(&etcd) && TXN_STATE_ERRORS.contains(&detcd) {
+        return Some("a transaction with several errors (docs/reference/compatibility.md)");
+    }
+
     let difference = INTENDED.iter().find(|difference| {
         (difference.call == ANY || difference.call == call)
             && etcd.starts_with(difference.etcd)
             && detcd.starts_with(difference.detcd)
     })?;
     Some(difference.reason)
+}
+
+/// Whether detcd's response is the error for a limit that the request exceeds.
+fn is_rejected_for_its_size(request: &Fuzzed, detcd: &str) -> bool {
+    let size = request.size;
+    let is_too_deep = size.txn_depth > TXN_DEPTH_MAX;
+    match detcd {
+        "InvalidArgument etcdserver: too many operations in txn request" => {
+            is_too_deep || size.txn_ops > TXN_OPS_MAX
+        }
+        "InvalidArgument recursion limit exceeded at line 0 column 0" => {
+            is_too_deep && matches!(request.form, Form::Json { .. })
+        }
+        "InvalidArgument etcdserver: request is too large" => size.list_length > LIST_LENGTH_MAX,
+        _ => false,
+    }
 }

@@ -12,6 +12,7 @@ mod known_differences;
 mod monitor;
 mod observations;
 mod options;
+mod request_size;
 mod stress;
 mod well_behaved;
 
