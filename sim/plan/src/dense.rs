@@ -93,6 +93,10 @@ impl Plan {
                 workload.keys = workload.keys.min(MANY_KEYS / 10);
                 workload.large_values_per_mille = rng.between(50, 200);
                 workload.operations /= 2;
+                // madsim takes a millisecond per chunk of a snapshot, and these plans write about a
+                // megabyte. Tiny chunks would exceed the time limit for catching up.
+                let chunk_bytes = &mut self.options.checkpoints.piece_bytes;
+                *chunk_bytes = (*chunk_bytes).max(2 << 10);
             }
             0..=2 => {
                 workload.reuse_per_mille = rng.between(100, 400);
