@@ -171,10 +171,13 @@ impl CopyDetector {
     async fn recovery_is_denied(&self) {
         let Context { clock, settings, .. } = &*self.context;
         loop {
-            let Some(lost_at) = self.status.view().log_lost_at.filter(|_| self.blocks_recovery())
-            else {
-                clock.sleep(settings.election_timeout).await;
-                continue;
+            let lost_at = match self.status.view().log_lost_at {
+                Some(lost_at) if self.blocks_recovery() => lost_at,
+                // Nothing is lost, or this loss is already being recovered.
+                Some(_) | None => {
+                    clock.sleep(settings.election_timeout).await;
+                    continue;
+                }
             };
 
             clock.sleep_until(lost_at + self.probe_timeout()).await;

@@ -237,7 +237,9 @@ impl Peers {
     pub(super) async fn refresh_infos(&self, timeout: Duration) -> Vec<InfoResponse> {
         let ids: Vec<NodeId> = self.lock().keys().copied().collect();
         let requests = ids.into_iter().map(async |id| {
-            let info = self.handles.context.clock.within(timeout, self.info(id)).await??.ok()?;
+            let response = self.handles.context.clock.within(timeout, self.info(id)).await;
+            let Some(Ok(info)) = response.flatten() else { return None };
+
             // The address may have been reassigned to another member.
             (info.member_id == id).then_some(info)
         });
