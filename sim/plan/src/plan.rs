@@ -653,6 +653,20 @@ impl Plan {
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
+    use std::sync::LazyLock;
+
+    /// The small plans of the first seeds, at least 2,000 of which have actions. The tests share
+    /// them, because each takes milliseconds to generate in an unoptimized build.
+    static SMALL_PLANS: LazyLock<Vec<Plan>> = LazyLock::new(|| {
+        let mut plans = Vec::new();
+        let mut with_actions = 0;
+        while with_actions < 2_000 {
+            let plan = Plan::generate_sized(plans.len() as u64, None, Size::Small);
+            with_actions += usize::from(plan.condition.is_none());
+            plans.push(plan);
+        }
+        plans
+    });
 
     #[test]
     fn plan_round_trips_through_toml() {
@@ -814,23 +828,21 @@ mod tests {
 
     #[test]
     fn small_plans_cover_all_post_heal_checks_with_at_most_one_each() {
-        let mut generated = BTreeSet::new();
-        for seed in 0..2_000 {
-            let plan = Plan::generate_sized(seed, None, Size::Small);
+        let mut generated: BTreeSet<&PostHealCheck> = BTreeSet::new();
+        for plan in SMALL_PLANS.iter() {
             assert!(plan.checks.len() + usize::from(plan.disaster.is_some()) <= 1, "{plan:?}");
 
             let copies_a_disk = plan.has_fault(|fault| matches!(fault, Fault::Rollback { .. }));
             assert_eq!(copies_a_disk, plan.checks.contains(&PostHealCheck::Rollback), "{plan:?}");
-            generated.extend(plan.checks);
+            generated.extend(&plan.checks);
         }
         assert_eq!(generated.len(), crate::post_heal_check::SHARES.len(), "{generated:?}");
     }
 
     /// The percentage of the first 2,000 small plans with actions for which `holds` is true.
     fn percent_of_small_plans(holds: impl Fn(&Plan) -> bool) -> usize {
-        let plans = (0..).map(|seed| Plan::generate_sized(seed, None, Size::Small));
-        let plans = plans.filter(|plan| plan.condition.is_none()).take(2_000);
-        plans.filter(holds).count() / 20
+        let with_actions = SMALL_PLANS.iter().filter(|plan| plan.condition.is_none());
+        with_actions.filter(|plan| holds(plan)).count() / 20
     }
 
     #[test]
