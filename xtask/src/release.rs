@@ -80,7 +80,14 @@ pub(crate) fn write_licenses(sh: &Shell) -> Result {
 pub(crate) fn package(sh: &Shell, file: &Path) -> Result {
     cargo_deb(sh);
     let pack = cmd!(sh, "cargo deb --package detcd --no-build --no-strip");
-    Ok(pack.args(["--target", &target(), "--deb-version", VERSION, "--output"]).arg(file).run()?)
+    let version = debian_version(VERSION);
+    Ok(pack.args(["--target", &target(), "--deb-version", &version, "--output"]).arg(file).run()?)
+}
+
+/// Debian sorts `1.0.0~rc.1` before `1.0.0`, but `1.0.0-rc.1` after it, so apt would treat the
+/// final release as a downgrade.
+fn debian_version(version: &str) -> String {
+    version.replacen('-', "~", 1)
 }
 
 impl<'a> Release<'a> {
@@ -235,6 +242,12 @@ mod tests {
         assert!(foreign.contains(r#""Apache-2.0 OR MIT""#), "{foreign}");
         let own = component("detcd-raft v0.3.0 (/home/ann/raft)|Apache-2.0|").unwrap();
         assert!(!own.contains("ann") && !own.contains("purl"), "{own}");
+    }
+
+    #[test]
+    fn debian_version_marks_a_release_candidate_with_a_tilde() {
+        assert_eq!(debian_version("1.0.0-rc.1"), "1.0.0~rc.1");
+        assert_eq!(debian_version("1.0.0"), "1.0.0");
     }
 
     #[test]
