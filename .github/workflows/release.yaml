@@ -1,4 +1,4 @@
-# Pushing a tag such as v0.7.0 publishes the images and creates a draft release with all artifacts.
+# Pushing a tag such as v1.0.0-rc.1 publishes the images and creates a draft release with all artifacts.
 # This workflow has never run.
 name: release
 on:
