@@ -259,7 +259,10 @@ async fn http_endpoints_expose_no_keys_values_or_credentials() {
     let token = root.token.as_ref().unwrap();
     let mut all = String::new();
     for path in page_paths(Port::Clients) {
-        let page = http::get_async(url, &path.replace("*/*", "1/0")).await.body;
+        let response = http::get_async(url, &path.replace("*/*", "1/0")).await;
+        assert_eq!(response.status, 200, "{path}: {}", response.body);
+
+        let page = response.body;
         for secret in ["private-", &base64("private-k"), &base64("private-v"), PASSWORD, token] {
             assert!(!page.contains(secret), "{path} shows {secret}");
         }

@@ -733,16 +733,21 @@ mod tests {
     #[test]
     fn partial_file_is_removed_when_disk_is_full() {
         let (mem, disk) = disk();
-        mem.fail_after(2, std::io::ErrorKind::StorageFull);
-        let file = write_file(
-            &disk,
-            dir(),
-            (1, Format::Compressed),
-            records(1..9000, 300).into_iter(),
-            |_, _| {},
-        );
-        let error = block_on(file).unwrap_err();
-        assert!(matches!(error, StorageError::NoSpace { .. }), "{error}");
+        let created = DataFileWriter::new(disk.clone(), dir(), 1, Format::Compressed);
+        let mut writer = block_on(created).unwrap();
+        let file_count = || block_on(disk.list(dir())).unwrap().len();
+
+        mem.fail_after(1, std::io::ErrorKind::StorageFull);
+        let records = records(1..9000, 300);
+        let error = records.iter().find_map(|record| block_on(writer.push(record)).err());
+        assert!(matches!(error, Some(StorageError::NoSpace { .. })), "{error:?}");
+        assert_eq!(file_count(), 1);
+
+        // Unlike a real full disk, this one would also fail the removal.
+        mem.heal();
+        drop(writer);
+
+        assert_eq!(file_count(), 0);
     }
 
     proptest! {
