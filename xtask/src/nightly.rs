@@ -26,6 +26,9 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     stage("other-machines", 60, cross::run),
 ];
 
+/// This test starts a server on a directory restored by detcdutl, which etcd cannot read.
+const DETCD_ONLY_ARCHIVE_TEST: &str = "unverifiable_history_starts_exactly_one_new_generation";
+
 /// Checks dependencies for known vulnerabilities. Requires internet access.
 fn advisories(sh: &Shell) -> Result {
     tools::conda(sh, "cargo-deny", "cargo-deny");
@@ -113,8 +116,7 @@ fn archive(sh: &Shell) -> Result {
         tools::etcdutl_release(sh, version)?;
         sh.set_var("DETCD_ETCD", &etcd);
 
-        // This test starts a server on a directory restored by detcdutl, which etcd cannot read.
-        let only_for_detcd = "--skip=a_history_that_cannot_be_compared";
+        let only_for_detcd = format!("--skip={DETCD_ONLY_ARCHIVE_TEST}");
         let tests =
             cmd!(sh, "cargo test --test cluster archive:: -- --include-ignored {only_for_detcd}");
         tests.env("DETCD_PROGRAM", etcd).run()?;
@@ -206,7 +208,14 @@ fn use_release_and_new_etcd(sh: &Shell) -> Result {
 
 #[cfg(test)]
 mod tests {
-    use super::NIGHTLY;
+    use super::{DETCD_ONLY_ARCHIVE_TEST, NIGHTLY};
+
+    #[test]
+    fn archive_test_that_is_excluded_for_etcd_exists() {
+        let tests = include_str!("../../tests/cluster/archive/recovery.rs");
+
+        assert!(tests.contains(&format!("fn {DETCD_ONLY_ARCHIVE_TEST}(")));
+    }
 
     #[test]
     fn every_stage_is_in_the_workflow_and_the_evidence_page() {
