@@ -57,12 +57,14 @@ pub(crate) fn upgrade_and_back() -> Result<()> {
     guest.run("echo 'quota-backend-bytes: 1000000000' >> /etc/detcd/detcd.yaml")?;
     enable_backups(guest)?;
 
+    // Without the `+`, 1.0.0 would also match its release candidates.
+    let new_prefix = format!("{VERSION}+");
     let old_version = running_version(guest)?;
-    ensure!(!old_version.starts_with(VERSION), "the last release is {old_version} too");
+    ensure!(!old_version.starts_with(&new_prefix), "the last release is {old_version} too");
 
     guest.run("apt install -y ./new.deb; detcdctl endpoint health")?;
     let new_version = running_version(guest)?;
-    ensure!(new_version.starts_with(VERSION), "running {new_version} after the upgrade");
+    ensure!(new_version.starts_with(&new_prefix), "running {new_version} after the upgrade");
     let archiver = guest.run("readlink /proc/$(systemctl show -P MainPID detcd-archive)/exe")?;
     ensure!(archiver == "/usr/bin/detcdctl", "the archiver was not restarted: it runs {archiver}");
     guest.run("grep ^quota-backend-bytes /etc/detcd/detcd.yaml")?;
