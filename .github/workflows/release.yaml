@@ -68,4 +68,9 @@ jobs:
           buildah login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<< "$GH_TOKEN"
           sh packaging/join-images.sh "docker://ghcr.io/${GITHUB_REPOSITORY,,}:$VERSION" \
             "target/publish/detcd-$VERSION-image-"{amd64,arm64}.tar
-      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." target/publish/*
+      # A tag with a hyphen, such as v1.0.0-rc.1, is a prerelease.
+      - name: Create the draft release
+        run: |
+          [[ $GITHUB_REF_NAME == *-* ]] && PRERELEASE=true || PRERELEASE=false
+          gh release create "$GITHUB_REF_NAME" --draft --prerelease="$PRERELEASE" --verify-tag \
+            --notes "See CHANGELOG.md." target/publish/*
