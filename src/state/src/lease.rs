@@ -513,10 +513,9 @@ impl Lessor {
         }
     }
 
-    /// Iterates over all leases in order, yielding the ID, the granted TTL and the last
-    /// checkpointed remaining TTL (where 0 means the full TTL).
-    pub fn grants(&self) -> impl Iterator<Item = (i64, i64, i64)> + '_ {
-        self.leases.iter().map(|(id, lease)| (*id, lease.ttl, lease.remaining_ttl))
+    /// Iterates over all leases in order, yielding the ID and the granted TTL in seconds.
+    pub fn grants(&self) -> impl Iterator<Item = (i64, i64)> + '_ {
+        self.leases.iter().map(|(id, lease)| (*id, lease.ttl))
     }
 
     /// The granted TTL of a lease, in seconds.

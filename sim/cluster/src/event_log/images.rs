@@ -150,7 +150,7 @@ async fn load(disk: Arc<dyn Disk>) -> Loaded {
         revision: manifest.revision,
         compacted: manifest.compact_revision,
         records,
-        leases: state.lessor.grants().map(|(id, ttl, _)| (id, ttl)).collect(),
+        leases: state.lessor.grants().collect(),
         is_auth_enabled: state.auth.is_enabled(),
         alarms: alarms.iter().map(|alarm| (alarm.alarm, alarm.member_id)).collect(),
         ..Image::default()

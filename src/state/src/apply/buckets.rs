@@ -200,9 +200,10 @@ fn auth_items(items: Vec<StoredItem>) -> Vec<(Bytes, Bytes)> {
 /// Builds the `lease` bucket.
 fn leases(lessor: &Lessor) -> Vec<(Bytes, Bytes)> {
     let mut items = Vec::new();
-    for (id, ttl, remaining_ttl) in lessor.grants() {
+    for (id, ttl) in lessor.grants() {
         let key = Bytes::copy_from_slice(&id.to_be_bytes());
-        let lease = Lease { id, ttl, remaining_ttl };
+        // etcd would renew the lease only to a nonzero `remaining_ttl`, but report the full TTL.
+        let lease = Lease { id, ttl, remaining_ttl: 0 };
         items.push((key, Bytes::from(lease.encode_to_vec())));
     }
     items
@@ -570,6 +571,18 @@ mod tests {
         decoded.take(bucket.as_bytes(), Bytes::copy_from_slice(key), value)?;
         decoded.lessor()?;
         decoded.auth_revision().map(drop)
+    }
+
+    #[test]
+    fn backup_gives_a_checkpointed_lease_its_full_ttl() {
+        let grant = Grant { id: 7, index: 1 };
+        let mut lessor = Lessor::new(1);
+        lessor.grant(grant, 600, Duration::ZERO).unwrap();
+        lessor.checkpoint(grant, 20);
+
+        let (key, value) = leases(&lessor).remove(0);
+
+        assert_eq!(decode_lease(&key, value), Ok(Lease { id: 7, ttl: 600, remaining_ttl: 0 }));
     }
 
     #[test]
