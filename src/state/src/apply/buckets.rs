@@ -15,6 +15,7 @@ use crate::mvcc::record::{Record, RecordRef, Value, is_bump};
 use crate::mvcc::revision::{Revision, stored_key};
 use bytes::Bytes;
 use detcd_proto::LeaseId;
+use detcd_proto::authpb::{Role, permission};
 use detcd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use detcd_proto::leasepb::Lease;
 use detcd_proto::mvccpb::KeyValue;
@@ -417,7 +418,10 @@ impl Decoded {
             }
             b"auth" => self.auth.auth.push(StoredItem { key, value }),
             b"authUsers" => self.auth.users.push(StoredItem { key, value }),
-            b"authRoles" => self.auth.roles.push(StoredItem { key, value }),
+            b"authRoles" => {
+                let value = without_unknown_permissions(value);
+                self.auth.roles.push(StoredItem { key, value });
+            }
             b"meta" if key == "consistent_index" => self.consistent_index = decode_counter(&value)?,
             b"meta" if key == "scheduledCompactRev" || key == "finishedCompactRev" => {
                 let main = decode_counter(value.get(..8).ok_or(BucketError::TruncatedMeta(key))?)?;
@@ -468,6 +472,17 @@ fn decode_lease(key: &[u8], value: Bytes) -> Result<Lease, BucketError> {
     Ok(lease)
 }
 
+/// Removes the permissions of unknown types from an encoded role. etcd stores them but grants
+/// nothing for them, whereas `AuthStore` would treat them as read-write.
+fn without_unknown_permissions(encoded: Bytes) -> Bytes {
+    // `Decoded::auth_revision` reports an invalid role.
+    let Ok(mut role) = Role::decode(encoded.clone()) else { return encoded };
+
+    let count = role.key_permission.len();
+    role.key_permission.retain(|it| permission::Type::try_from(it.perm_type).is_ok());
+    if role.key_permission.len() == count { encoded } else { role.encode_to_vec().into() }
+}
+
 fn decode_counter(value: &[u8]) -> Result<u64, BucketError> {
     let bytes = value.try_into().map_err(|_| BucketError::NotANumber(value.to_vec()))?;
     let number = u64::from_be_bytes(bytes);
@@ -477,6 +492,7 @@ fn decode_counter(value: &[u8]) -> Result<u64, BucketError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use detcd_proto::authpb::Permission;
     use proptest::prelude::*;
 
     proptest! {
@@ -583,6 +599,19 @@ mod tests {
         let (key, value) = leases(&lessor).remove(0);
 
         assert_eq!(decode_lease(&key, value), Ok(Lease { id: 7, ttl: 600, remaining_ttl: 0 }));
+    }
+
+    #[test]
+    fn restore_drops_permissions_of_unknown_types() {
+        let on_key = |perm_type| Permission { perm_type, key: text("k"), ..Permission::default() };
+        let role_with = |key_permission| Role { name: text("app"), key_permission }.encode_to_vec();
+        let read = on_key(permission::Type::Read.into());
+        let from_etcd = role_with(vec![on_key(3), read.clone(), on_key(-1)]);
+
+        let mut decoded = Decoded::new();
+        decoded.take(b"authRoles", text("app"), from_etcd.into()).unwrap();
+
+        assert_eq!(decoded.auth.roles[0].value, role_with(vec![read]));
     }
 
     #[test]
