@@ -16,7 +16,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
+use tokio_rustls::rustls::server::ParsedCertificate;
 
 /// The only etcd signing method that the `jsonwebtoken` crate lacks.
 const ES512: &str = "ES512";
@@ -138,14 +139,22 @@ fn es512_keys(public: Option<&[u8]>, private: Option<&[u8]>) -> Result<Keys, Key
     };
 
     let encoded = match (public, &private) {
-        (Some(pem), _) => {
-            SubjectPublicKeyInfoDer::from_pem_slice(pem).map_err(invalid_public_key)?.to_vec()
-        }
+        (Some(pem), _) => public_key_info(pem)?.to_vec(),
         (None, Some(private)) => private.public_key().as_ref().to_vec(),
         (None, None) => unreachable!("at least one key is set"),
     };
     let public = ParsedPublicKey::new(&signature::ECDSA_P521_SHA512_FIXED, encoded);
     Ok(Keys::Es512 { private, public: public.map_err(invalid_public_key)? })
+}
+
+/// Reads a public key from a PEM file that holds either the key or, as etcd allows, a certificate.
+fn public_key_info(pem: &[u8]) -> Result<SubjectPublicKeyInfoDer<'static>, KeyError> {
+    let Ok(der) = CertificateDer::from_pem_slice(pem) else {
+        return SubjectPublicKeyInfoDer::from_pem_slice(pem).map_err(invalid_public_key);
+    };
+
+    let certificate = ParsedCertificate::try_from(&der).map_err(invalid_public_key)?;
+    Ok(certificate.subject_public_key_info())
 }
 
 /// The keys for an HMAC, where one shared secret both signs and verifies.
@@ -413,6 +422,16 @@ mod tests {
         let (_, public) = test_keys("ES384");
         let jwt = Jwt::new("ES256", Some(public.as_bytes()), Some(private.as_bytes()), secs(10));
         assert!(matches!(jwt, Err(KeyError::Mismatch)), "{jwt:?}");
+    }
+
+    #[test]
+    fn es512_accepts_a_certificate_as_the_public_key() {
+        let (private, _) = test_keys("ES512");
+        let certificate = include_bytes!("../testdata/es512_certificate.txt");
+
+        let jwt = Jwt::new("ES512", Some(certificate), Some(private.as_bytes()), secs(10)).unwrap();
+
+        assert!(jwt.accepts_own_token());
     }
 
     #[test]
