@@ -139,6 +139,13 @@ impl Cluster {
         }
     }
 
+    /// Like [`run_clone`](Self::run_clone), but the clone advertises the member's peer URL, which
+    /// does not lead to it.
+    pub async fn run_clone_with_same_flags(&self, member: Member, copy: &DiskCopy) -> String {
+        let image = copy.0.durable_image();
+        copies::run(&self.sim, member, &image, CopyKind::CloneWithSameFlags).await
+    }
+
     /// Restarts a member at a new peer address, without `member update`. With `updates_flags` it
     /// advertises the new address, and otherwise the old one.
     #[track_caller]

@@ -41,9 +41,8 @@ async fn copy_exits_unless_the_member_is_moved_to_it() {
 
     // The second startup finds the loss in the vote files.
     cluster.kill(2).unwrap();
-    for _ in 0..2 {
-        assert_exits(&mut copies, &[], "appears to be an outdated copy");
-    }
+    assert_exits(&mut copies, &[], "appears to be an outdated copy");
+    assert_exits(&mut copies, &[&same_url], "appears to be an outdated copy");
     assert!(!ctl(&urls[0], "member list").contains(&copies.members[2].client_url));
 
     // Follow the error's advice for a real member.

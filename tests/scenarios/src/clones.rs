@@ -35,6 +35,24 @@ fn outdated_clone_does_not_replace_a_stopped_member() {
     });
 }
 
+/// This is the old machine's situation after a member has moved together with its host name.
+#[test]
+fn outdated_clone_that_advertises_the_listed_url_does_not_replace_a_stopped_member() {
+    Scenario::new().run(async |cluster| {
+        let follower = cluster.others(cluster.leader().await)[0];
+        let client = cluster.client(follower);
+        let copy = cluster.copy_disk(follower);
+        put_keys(&client, 3).await;
+        cluster.stop(follower).await;
+
+        let error = timeout(secs(20), cluster.run_clone_with_same_flags(follower, &copy)).await;
+        assert!(error.is_some_and(|error| error.contains("appears to be an outdated copy")));
+
+        restart_and_wait(&cluster, follower).await;
+        assert_keys(&client, 3).await;
+    });
+}
+
 /// Moves m2 without `member update`, makes `leader` the leader, and stops m1, so that every write
 /// needs m2. Returns the directory that m2 has left behind.
 async fn move_in_bare_quorum(cluster: &Cluster, leader: Member, updates_flags: bool) -> DiskCopy {

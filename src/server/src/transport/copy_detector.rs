@@ -146,7 +146,7 @@ impl CopyDetector {
             let is_alone = voters.iter().all(|voter| *voter == settings.member_id);
             // Peers dial only listed and advertised URLs, so a member normally needs no probe. One
             // that reaches no peer is harmless, and a probe would compete with its TLS handshakes.
-            let is_listed = settings.peer_urls.iter().all(|url| listed.contains(url));
+            let is_listed = self.advertises_only(&listed);
             let had_time_to_connect = clock.now() >= connected_by;
             let is_suspect = !is_listed || (had_time_to_connect && self.peers.is_outbound_only());
 
@@ -198,7 +198,7 @@ impl CopyDetector {
             // This process's own list proves nothing, because an old directory lists its old URL.
             let responses = self.peers.refresh_infos(self.probe_timeout()).await;
             let listed = self.listed_urls();
-            // Without a connection from this process, peers can know only its listed address.
+            // If this process can't ask its peers, it must suffice that they have dialed it.
             if listed.is_empty() || self.peers.is_inbound_only() {
                 return true;
             }
@@ -224,11 +224,16 @@ impl CopyDetector {
         }
     }
 
-    /// Whether this process advertises one of these URLs, or responds there. Operators often leave
-    /// the `--initial-*` flags unchanged after a move.
+    /// Whether connections to these URLs reach this process. Advertising them proves nothing, since
+    /// an old directory still advertises a host name that has moved.
     async fn is_at(&self, urls: &[String]) -> bool {
-        self.context.settings.peer_urls.iter().any(|url| urls.contains(url))
+        // Peers dial only listed and advertised URLs. Behind NAT, the probe may fail.
+        (self.advertises_only(urls) && self.peers.is_dialed())
             || matches!(self.probe(urls).await, Responder::ThisProcess)
+    }
+
+    fn advertises_only(&self, urls: &[String]) -> bool {
+        self.context.settings.peer_urls.iter().all(|url| urls.contains(url))
     }
 
     fn probe_timeout(&self) -> Duration {
@@ -319,13 +324,12 @@ impl CopyDetector {
 
     fn explain_outdated(&self) -> String {
         let id = self.context.settings.member_id;
-        let advertised = self.context.settings.peer_urls.join(",");
         format!(
             "this data directory appears to be an outdated copy of member {}: it has lost log \
-             entries, and advertises {advertised} while the cluster lists {}. To test with its \
-             data, restore a backup as a new cluster. Only if this is the real member, correct \
-             --initial-advertise-peer-urls or run `detcdctl member update {id:x} \
-             --peer-urls={advertised}`, and start it again ({GUIDE})",
+             entries, and the member's peer URL {} does not lead to this process. To test with its \
+             data, restore a backup as a new cluster. Only if this is the real member, make it \
+             reachable there or run `detcdctl member update {id:x} --peer-urls=URL` with this \
+             machine's URL, and start it again ({GUIDE})",
             self.state.describe_member(id),
             self.listed_urls().join(","),
         )

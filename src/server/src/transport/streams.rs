@@ -222,7 +222,8 @@ impl Peers {
         self.is_dialed() && !self.has_outbound_connection()
     }
 
-    fn is_dialed(&self) -> bool {
+    /// Whether a peer is sending messages over a connection that it opened to this process.
+    pub(super) fn is_dialed(&self) -> bool {
         self.lock().values().any(|LinkedPeer { peer, .. }| {
             peer.is_in_contact() && peer.activity().received_on == StreamKind::Push
         })
