@@ -1,5 +1,6 @@
 //! A follower catches up from the log whenever the retained entries reach back far enough.
 
+use crate::support::{put_keys, restart_and_wait};
 use sim_scenario::*;
 
 #[test]
@@ -43,5 +44,26 @@ fn restarted_leader_catches_up_a_follower_without_a_snapshot() {
 
         let snapshots = client.metric("etcd_network_snapshot_receive_success").await;
         assert!(snapshots.is_err(), "m2 has received a snapshot");
+    });
+}
+
+/// The leader has moved without telling anyone its address, so only it can open connections.
+#[test]
+fn follower_that_cannot_dial_the_leader_fetches_a_snapshot_from_another_peer() {
+    let scenario = Scenario::new().flag("snapshot-count", 10).flag("snapshot-catchup-entries", 1);
+    scenario.run(async |cluster| {
+        cluster.move_leader(1).await.unwrap();
+        cluster.stop(2).await;
+        cluster.move_member(0, /* updates_flags */ false);
+        sleep(secs(5)).await;
+        cluster.move_leader(0).await.unwrap();
+        put_keys(&cluster.client(0), 40).await;
+
+        restart_and_wait(&cluster, 2).await;
+
+        assert_eq!(cluster.leader().await, 0);
+        assert!(cluster.log(2).contains("snapshot installed"));
+        cluster.stop(1).await;
+        cluster.client(0).put("k", "v").await.unwrap();
     });
 }

@@ -41,8 +41,9 @@ use tokio::sync::oneshot;
 /// The maximum number of consecutive transfer attempts without progress. The member then waits for
 /// the leader's next snapshot offer.
 const ATTEMPTS_MAX: u32 = 20;
-/// A rebuild gets fewer attempts, because no entries can be applied while it runs.
-const REBUILD_ATTEMPTS_MAX: u32 = 3;
+/// Other senders than the leader get fewer attempts, because a better one may be available, and no
+/// entries are applied during a rebuild.
+const PEER_ATTEMPTS_MAX: u32 = 3;
 /// The largest valid manifest. A manifest takes a few kilobytes plus the leases.
 const MANIFEST_BYTES_MAX: u64 = 1 << 30;
 
@@ -109,7 +110,14 @@ pub(crate) async fn install(
         return Ok(());
     }
 
+    // The offer may have arrived over a connection that the leader opened. If this member can't
+    // dial the leader, any peer's checkpoint will do: it holds only committed entries.
     let handles = owner.handles.clone();
+    let source = match handles.peers.substitute_for_undialable(from, index) {
+        Some(peer) => Source { from: peer, index, index_min: index, is_from_leader: false },
+        None => source,
+    };
+
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Accepted));
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Begun));
     let done = install_from(owner, source).await;
@@ -119,7 +127,7 @@ pub(crate) async fn install(
 
 /// Receives a checkpoint, and installs it if the Raft core still needs it.
 async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), StorageError> {
-    let Some((received, metas)) = receive(owner, source, ATTEMPTS_MAX).await? else {
+    let Some((received, metas)) = receive(owner, source).await? else {
         return Ok(());
     };
     // The state may have been found corrupt during the transfer.
@@ -178,7 +186,7 @@ pub(crate) async fn rebuild(
 
 /// Rebuilds the state. Returns whether a state was installed.
 async fn rebuild_from(owner: &mut Checkpointer, source: Source) -> Result<bool, StorageError> {
-    let Some((received, metas)) = receive(owner, source, REBUILD_ATTEMPTS_MAX).await? else {
+    let Some((received, metas)) = receive(owner, source).await? else {
         return Ok(false);
     };
     let index = received.applied().index;
@@ -245,14 +253,14 @@ fn has_other_leader(handles: &CheckpointHandles, member: NodeId) -> bool {
     leader != 0 && leader != member
 }
 
-/// Receives a complete checkpoint and opens its data files. Returns `None` after `attempts`
+/// Receives a complete checkpoint and opens its data files. Returns `None` after too many
 /// attempts without progress, if the sender is no longer the leader (see `Source`), or if the
 /// received state fails verification. A state that does not fit in memory stops the member.
 async fn receive(
     owner: &Checkpointer,
     source: Source,
-    attempts: u32,
 ) -> Result<Option<(StateMachine, Vec<DataFileMeta>)>, StorageError> {
+    let attempts = if source.is_from_leader { ATTEMPTS_MAX } else { PEER_ATTEMPTS_MAX };
     let mut transfer = Transfer::default();
     let handles = owner.handles.clone();
     let metrics = &handles.context.metrics;

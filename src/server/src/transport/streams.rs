@@ -10,7 +10,7 @@ use detcd_proto::raftpb::peer_client::PeerClient;
 use detcd_proto::raftpb::{
     HealthReport, InfoRequest, InfoResponse, Member, PeerHeader, ReachedMember,
 };
-use detcd_raft::{Message, NodeId};
+use detcd_raft::{Index, Message, NodeId};
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -210,6 +210,20 @@ impl Peers {
     /// Whether a peer was recently active and has not refused a connection since.
     pub fn is_in_contact(&self, id: NodeId) -> bool {
         self.get(id).is_some_and(|peer| peer.is_in_contact())
+    }
+
+    /// If `member` has been in contact for a while but can't be dialed, returns a peer that can be,
+    /// and has applied the entry `index`.
+    pub(crate) fn substitute_for_undialable(&self, member: NodeId, index: Index) -> Option<NodeId> {
+        let member = self.get(member)?;
+        if !(member.is_misaddressed() && member.is_inbound_only()) {
+            return None;
+        }
+
+        let peers: Vec<Arc<Peer>> = self.lock().values().map(|it| it.peer.clone()).collect();
+        let has_entry = |id| self.last_info(id).is_some_and(|info| info.applied >= index);
+        let mut dialed = peers.iter().filter(|peer| peer.connection.get().is_some());
+        dialed.find(|peer| has_entry(peer.id)).map(|peer| peer.id)
     }
 
     /// Whether this process has connected to a peer, but no peer has connected to this process.
