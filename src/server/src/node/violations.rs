@@ -73,7 +73,8 @@ impl Violations {
                 "this member has lost log entries: its log lists it as the only voter, but {} \
                  votes in a cluster with the same ID. Its data directory was empty at startup or \
                  is an older copy. Writes that it has acknowledged since are only in that \
-                 directory, so keep it. {}",
+                 directory, so keep it. If you meant to create a new cluster, stop the old members \
+                 and start this one once with --force-new-cluster. Otherwise: {}",
                 self.state.describe_member(leader),
                 self.replacement_advice()
             ),
