@@ -189,8 +189,8 @@ impl CopyDetector {
     }
 
     /// Waits until the peers confirm that this process is at the member's address. Returns false if
-    /// they list another address for the whole grace period, and have a leader. Without one, their
-    /// list may be outdated, and an operator could not correct it.
+    /// they have a leader, but do not reach it there for the whole grace period. Without a leader,
+    /// their list may be outdated, and an operator could not correct it.
     async fn await_listed_address(&self) -> bool {
         let Context { clock, settings, .. } = &*self.context;
         let mut unlisted_since = None;
@@ -198,8 +198,7 @@ impl CopyDetector {
             // This process's own list proves nothing, because an old directory lists its old URL.
             let responses = self.peers.refresh_infos(self.probe_timeout()).await;
             let listed = self.listed_urls();
-            // If this process can't ask its peers, it must suffice that they have dialed it.
-            if listed.is_empty() || self.peers.is_inbound_only() {
+            if listed.is_empty() {
                 return true;
             }
 
@@ -210,8 +209,8 @@ impl CopyDetector {
 
                 let since = *unlisted_since.get_or_insert_with(|| {
                     tracing::warn!(
-                        "log recovery is paused until this member's peer URL is found in the \
-                         member list ({GUIDE})"
+                        "log recovery is paused until a peer connects to this member at its \
+                         listed peer URL ({GUIDE})"
                     );
                     clock.now()
                 });
@@ -224,12 +223,16 @@ impl CopyDetector {
         }
     }
 
-    /// Whether connections to these URLs reach this process. Advertising them proves nothing, since
-    /// an old directory still advertises a host name that has moved.
+    /// Whether the peers reach this process at these URLs.
     async fn is_at(&self, urls: &[String]) -> bool {
-        // Peers dial only listed and advertised URLs. Behind NAT, the probe may fail.
-        (self.advertises_only(urls) && self.peers.is_dialed())
-            || matches!(self.probe(urls).await, Responder::ThisProcess)
+        // Only a peer's connection is proof. After a host name has moved, the old machine still
+        // advertises it, and may even resolve it to itself.
+        if !self.peers.is_dialed() {
+            return false;
+        }
+
+        // Peers also dial advertised URLs. An unlisted one may just be left over from a move.
+        self.advertises_only(urls) || matches!(self.probe(urls).await, Responder::ThisProcess)
     }
 
     fn advertises_only(&self, urls: &[String]) -> bool {
@@ -326,10 +329,10 @@ impl CopyDetector {
         let id = self.context.settings.member_id;
         format!(
             "this data directory appears to be an outdated copy of member {}: it has lost log \
-             entries, and the member's peer URL {} does not lead to this process. To test with its \
-             data, restore a backup as a new cluster. Only if this is the real member, make it \
-             reachable there or run `detcdctl member update {id:x} --peer-urls=URL` with this \
-             machine's URL, and start it again ({GUIDE})",
+             entries, and its peers have not reached it at the listed peer URL {}. To test with \
+             its data, restore a backup as a new cluster. Only if this is the real member, check \
+             DNS, firewalls and --initial-advertise-peer-urls, or run `detcdctl member update \
+             {id:x} --peer-urls=URL` with this machine's URL, and start it again ({GUIDE})",
             self.state.describe_member(id),
             self.listed_urls().join(","),
         )

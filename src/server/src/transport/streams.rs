@@ -231,11 +231,6 @@ impl Peers {
         !self.is_dialed() && self.has_outbound_connection()
     }
 
-    /// Whether a peer has connected to this process, but this process has connected to no peer.
-    pub(super) fn is_inbound_only(&self) -> bool {
-        self.is_dialed() && !self.has_outbound_connection()
-    }
-
     /// Whether a peer is sending messages over a connection that it opened to this process.
     pub(super) fn is_dialed(&self) -> bool {
         self.lock().values().any(|LinkedPeer { peer, .. }| {
