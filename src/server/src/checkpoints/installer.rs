@@ -104,25 +104,31 @@ pub(crate) async fn install(
     // An offer may be stale, for example after waiting on a full disk. Only the current leader
     // retains the log after its snapshot, so fetching from a former one would require a second
     // transfer.
-    let SnapshotOffer { from, index, .. } = offer;
-    let source = Source { from, index, index_min: 0, is_from_leader: true };
-    if source.is_replaced(owner) {
+    let handles = owner.handles.clone();
+    if has_other_leader(&handles, offer.from) {
         return Ok(());
     }
 
-    // The offer may have arrived over a connection that the leader opened. If this member can't
-    // dial the leader, any peer's checkpoint will do: it holds only committed entries.
-    let handles = owner.handles.clone();
-    let source = match handles.peers.substitute_for_undialable(from, index) {
-        Some(peer) => Source { from: peer, index, index_min: index, is_from_leader: false },
-        None => source,
-    };
-
+    let source = choose_source(&handles, offer).await;
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Accepted));
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Begun));
     let done = install_from(owner, source).await;
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Ended));
     done
+}
+
+/// Chooses the leader as the sender, unless only the leader can open connections. Any peer's
+/// checkpoint will do then, because it holds only committed entries.
+async fn choose_source(handles: &CheckpointHandles, offer: SnapshotOffer) -> Source {
+    let SnapshotOffer { from, index, .. } = offer;
+
+    if handles.peers.get(from).is_some_and(|leader| leader.is_undialable()) {
+        let infos = handles.peers.refresh_infos(handles.context.settings.election_timeout).await;
+        if let Some(info) = infos.iter().find(|info| info.applied >= index) {
+            return Source { from: info.member_id, index, index_min: index, is_from_leader: false };
+        }
+    }
+    Source { from, index, index_min: 0, is_from_leader: true }
 }
 
 /// Receives a checkpoint, and installs it if the Raft core still needs it.

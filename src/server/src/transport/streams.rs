@@ -10,7 +10,7 @@ use detcd_proto::raftpb::peer_client::PeerClient;
 use detcd_proto::raftpb::{
     HealthReport, InfoRequest, InfoResponse, Member, PeerHeader, ReachedMember,
 };
-use detcd_raft::{Index, Message, NodeId};
+use detcd_raft::{Message, NodeId};
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -212,20 +212,6 @@ impl Peers {
         self.get(id).is_some_and(|peer| peer.is_in_contact())
     }
 
-    /// If `member` has been in contact for a while but can't be dialed, returns a peer that can be,
-    /// and has applied the entry `index`.
-    pub(crate) fn substitute_for_undialable(&self, member: NodeId, index: Index) -> Option<NodeId> {
-        let member = self.get(member)?;
-        if !(member.is_misaddressed() && member.is_inbound_only()) {
-            return None;
-        }
-
-        let peers: Vec<Arc<Peer>> = self.lock().values().map(|it| it.peer.clone()).collect();
-        let has_entry = |id| self.last_info(id).is_some_and(|info| info.applied >= index);
-        let mut dialed = peers.iter().filter(|peer| peer.connection.get().is_some());
-        dialed.find(|peer| has_entry(peer.id)).map(|peer| peer.id)
-    }
-
     /// Whether this process has connected to a peer, but no peer has connected to this process.
     pub(super) fn is_outbound_only(&self) -> bool {
         !self.is_dialed() && self.has_outbound_connection()
@@ -244,7 +230,7 @@ impl Peers {
 
     /// Requests the status of all peers concurrently. Records and returns the responses that arrive
     /// within `timeout`.
-    pub(super) async fn refresh_infos(&self, timeout: Duration) -> Vec<InfoResponse> {
+    pub(crate) async fn refresh_infos(&self, timeout: Duration) -> Vec<InfoResponse> {
         let ids: Vec<NodeId> = self.lock().keys().copied().collect();
         let requests = ids.into_iter().map(async |id| {
             let response = self.handles.context.clock.within(timeout, self.info(id)).await;
