@@ -15,9 +15,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
-use tokio_rustls::rustls::server::ParsedCertificate;
+use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 
 /// The only etcd signing method that the `jsonwebtoken` crate lacks.
 const ES512: &str = "ES512";
@@ -139,22 +137,16 @@ fn es512_keys(public: Option<&[u8]>, private: Option<&[u8]>) -> Result<Keys, Key
     };
 
     let encoded = match (public, &private) {
-        (Some(pem), _) => public_key_info(pem)?.to_vec(),
+        (Some(pem), _) => {
+            // This parser accepts any curve, and also certificates.
+            let key = DecodingKey::from_ec_pem(pem).map_err(invalid_public_key)?;
+            key.try_get_as_bytes().map_err(invalid_public_key)?.to_vec()
+        }
         (None, Some(private)) => private.public_key().as_ref().to_vec(),
         (None, None) => unreachable!("at least one key is set"),
     };
     let public = ParsedPublicKey::new(&signature::ECDSA_P521_SHA512_FIXED, encoded);
     Ok(Keys::Es512 { private, public: public.map_err(invalid_public_key)? })
-}
-
-/// Reads a public key from a PEM file that holds either the key or, as etcd allows, a certificate.
-fn public_key_info(pem: &[u8]) -> Result<SubjectPublicKeyInfoDer<'static>, KeyError> {
-    let Ok(der) = CertificateDer::from_pem_slice(pem) else {
-        return SubjectPublicKeyInfoDer::from_pem_slice(pem).map_err(invalid_public_key);
-    };
-
-    let certificate = ParsedCertificate::try_from(&der).map_err(invalid_public_key)?;
-    Ok(certificate.subject_public_key_info())
 }
 
 /// The keys for an HMAC, where one shared secret both signs and verifies.
