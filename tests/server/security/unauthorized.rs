@@ -260,7 +260,9 @@ async fn http_endpoints_expose_no_keys_values_or_credentials() {
     let mut all = String::new();
     for path in page_paths(Port::Clients) {
         let response = http::get_async(url, &path.replace("*/*", "1/0")).await;
-        assert_eq!(response.status, 200, "{path}: {}", response.body);
+        // As in etcd, the root path has no page of its own.
+        let expected_status = if path == "/" { 404 } else { 200 };
+        assert_eq!(response.status, expected_status, "{path}: {}", response.body);
 
         let page = response.body;
         for secret in ["private-", &base64("private-k"), &base64("private-v"), PASSWORD, token] {
