@@ -144,3 +144,24 @@ fn unreliable_follower_causes_at_most_one_transfer() {
         assert_eq!(cluster.term(), term + 1);
     });
 }
+
+/// A member with a full disk passes leadership on at once, so it may lead for less than a tick.
+#[test]
+fn move_leader_succeeds_if_the_target_leads_only_briefly() {
+    Scenario::new().run(async |cluster| {
+        // Shift m0's timers against the other members' ticks.
+        cluster.crash(0);
+        sleep(millis(1_040)).await;
+        cluster.restart(0);
+        sleep(secs(5)).await;
+        cluster.fill_disk(0);
+
+        // Vary the phase of the request, because leadership ends at the target's next check.
+        for offset_ms in (0..1_000).step_by(25) {
+            sleep(secs(5) + millis(offset_ms)).await;
+            assert_ne!(cluster.leader().await, 0);
+
+            cluster.move_leader(0).await.unwrap();
+        }
+    });
+}

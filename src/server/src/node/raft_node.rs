@@ -94,6 +94,8 @@ struct LeaderTransfer {
     /// 0 if any other member will do.
     target: NodeId,
     deadline: MonotonicTime,
+    /// Whether the target has become the leader. It may pass leadership on before the next tick.
+    has_target_led: bool,
     done: oneshot::Sender<Result<()>>,
 }
 
@@ -463,7 +465,8 @@ impl Node {
             Ok(()) => {
                 let deadline = self.handles.context.clock.now()
                     + self.handles.context.settings.request_timeout();
-                self.leader_transfers.push(LeaderTransfer { target, deadline, done });
+                let transfer = LeaderTransfer { target, deadline, has_target_led: false, done };
+                self.leader_transfers.push(transfer);
             }
             Err(error) => {
                 // The response is dropped if the caller is gone.
@@ -475,19 +478,18 @@ impl Node {
     /// Responds to the callers whose transfer has succeeded or timed out.
     fn finish_leader_transfers(&mut self, now: MonotonicTime) {
         let leader = self.core.leader();
-        for LeaderTransfer { target, deadline, done } in std::mem::take(&mut self.leader_transfers)
-        {
-            let is_done = if target == 0 {
+        for transfer in std::mem::take(&mut self.leader_transfers) {
+            let is_done = if transfer.target == 0 {
                 leader.is_some_and(|leader| leader != self.core.id())
             } else {
-                leader == Some(target)
+                transfer.has_target_led || leader == Some(transfer.target)
             };
             if is_done {
-                let _gone = done.send(Ok(()));
-            } else if deadline <= now {
-                let _gone = done.send(Err(Error::Timeout));
+                let _gone = transfer.done.send(Ok(()));
+            } else if transfer.deadline <= now {
+                let _gone = transfer.done.send(Err(Error::Timeout));
             } else {
-                self.leader_transfers.push(LeaderTransfer { target, deadline, done });
+                self.leader_transfers.push(transfer);
             }
         }
     }
@@ -925,6 +927,10 @@ impl Node {
             // etcd's Raft library logs the same message.
             let own_id = self.handles.context.settings.member_id;
             tracing::info!("raft.node: {own_id:x} elected leader {leader:x} at term {term}");
+
+            for transfer in &mut self.leader_transfers {
+                transfer.has_target_led |= transfer.target == leader;
+            }
         }
 
         // Lease deadlines are valid only for the term in which this member led.
