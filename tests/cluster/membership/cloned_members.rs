@@ -39,10 +39,11 @@ async fn copy_exits_unless_the_member_is_moved_to_it() {
     assert_exits(&mut copies, &[], "is already running at");
     assert_exits(&mut copies, &[&same_url], "is already running at");
 
-    // The second startup finds the loss in the vote files.
+    // The second startup finds the loss in the vote files. The order matters: once peers have
+    // dialed the copy at its own URL, they keep doing so whatever it advertises.
     cluster.kill(2).unwrap();
-    assert_exits(&mut copies, &[], "appears to be an outdated copy");
     assert_exits(&mut copies, &[&same_url], "appears to be an outdated copy");
+    assert_exits(&mut copies, &[], "appears to be an outdated copy");
     assert!(!ctl(&urls[0], "member list").contains(&copies.members[2].client_url));
 
     // Follow the error's advice for a real member.
