@@ -145,7 +145,7 @@ fn unreliable_follower_causes_at_most_one_transfer() {
     });
 }
 
-/// A member with a full disk passes leadership on at once, so it may lead for less than a tick.
+/// A member with a full disk transfers leadership promptly, so it may lead for less than a tick.
 #[test]
 fn move_leader_succeeds_if_the_target_leads_only_briefly() {
     Scenario::new().run(async |cluster| {

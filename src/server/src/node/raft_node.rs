@@ -94,7 +94,7 @@ struct LeaderTransfer {
     /// 0 if any other member will do.
     target: NodeId,
     deadline: MonotonicTime,
-    /// Whether the target has become the leader. It may pass leadership on before the next tick.
+    /// Whether the target has become the leader. It may step down again before the next tick.
     has_target_led: bool,
     done: oneshot::Sender<Result<()>>,
 }
