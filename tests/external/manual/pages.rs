@@ -95,7 +95,8 @@ fn run_within(
     for (index, example) in examples.iter().enumerate() {
         let output = session.steps.get(index).map_or("", String::as_str);
         if let Some(line) = example.missing_line(output) {
-            bail!("{line:?} is not printed\n{}", session.shell);
+            // The step's own output comes first, because CI summaries truncate long errors.
+            bail!("{line:?} is not printed in:\n{output}\nwhole page: {}", session.shell);
         }
     }
     ensure!(session.shell.status.success(), "{}", session.shell);
