@@ -78,9 +78,13 @@ pub fn replan(
     let election_us = plan.options.election_ms * 1_000;
     let warm_up_us = 4 * election_us + 2_000_000;
     let from = first.from.saturating_sub(warm_up_us);
-    if let Some(leader) = leader_before(timeline, first.from.saturating_sub(start))
-        && let Ok(leader) = voters.binary_search(&leader)
-    {
+    let leader = match leader_before(timeline, first.from.saturating_sub(start)) {
+        Some(recorded) => voters.binary_search(&recorded).ok(),
+        // The first fault deposed no leader, so it must not depose the simulated one. This happens
+        // when the members of a new cluster start at different times.
+        None => last_affected_voter(&chosen, voters.len()),
+    };
+    if let Some(leader) = leader {
         let fault = Fault::TransferLeader { to: Target::Member(leader) };
         plan.actions.push(Action::at((warm_up_us - election_us) / 1_000, fault));
     }
@@ -234,6 +238,14 @@ pub fn longest_outage_us(timeline: &Timeline) -> Micros {
 fn leader_before(timeline: &Timeline, at: Micros) -> Option<usize> {
     let earlier = timeline.leaderships.iter().filter(|leadership| leadership.from < at);
     earlier.rev().find_map(|leadership| leadership.member)
+}
+
+/// The voter that stays free of faults the longest. `causes` must be sorted by their start.
+fn last_affected_voter(causes: &[Cause], voter_count: usize) -> Option<usize> {
+    (0..voter_count).max_by_key(|voter| {
+        let first_fault = causes.iter().find(|cause| cause.members.contains(voter));
+        first_fault.map_or(WallMicros::MAX, |cause| cause.from)
+    })
 }
 
 /// The action that repeats a recorded fault, in a plan that begins at the wall time `from`. `None`
@@ -468,6 +480,27 @@ mod tests {
         let (chosen, _) = choose_causes(&diagnosis, &outage, &[0, 1, 2]);
 
         assert_eq!(chosen, diagnosis.causes[1..]);
+    }
+
+    #[test]
+    fn members_that_start_late_are_not_replayed_as_a_failed_leader() {
+        // m0 runs alone until m1 and m2 start, just before the first election.
+        let late_starts = [1, 2].map(|member| Cause {
+            kind: CauseKind::Unreachable { is_refused: true },
+            members: vec![member],
+            links: Vec::new(),
+            from: START,
+            to: START + SECOND,
+            evidence: String::new(),
+        });
+        let observations = observations();
+        let diagnosis =
+            Diagnosis { causes: late_starts.into(), start: START, ..diagnose(&observations) };
+
+        let replay = replan(&observations, &diagnosis, &timeline(), None, &|_| Ok(timeline()));
+
+        let first_action = &replay.unwrap().plan.actions[0];
+        assert_eq!(first_action.fault, Fault::TransferLeader { to: Target::Member(0) });
     }
 
     #[test]
