@@ -3,6 +3,7 @@
 
 use detcd_config::flags::{FLAGS, RENAMED};
 use detcd_server::METRIC_NAMES;
+use detcd_server::metrics::{CallLabels, Metrics};
 use harness::assert_stable;
 use sim_plan::Plan;
 use std::collections::BTreeSet;
@@ -15,8 +16,19 @@ const HOLE: char = '@';
 fn stable_flags_metrics_and_plan_fields_still_exist() {
     let deprecated = RENAMED.iter().map(|(old, _)| *old);
     assert_stable("flag", FLAGS.iter().map(|flag| flag.name).chain(deprecated));
-    assert_stable("metric", METRIC_NAMES);
+    assert_stable("metric", metric_names());
     assert_stable("plan", plan_names());
+}
+
+/// The names of all metrics, including `grpc_server_*`, which exist only once an RPC has a series.
+fn metric_names() -> Vec<String> {
+    let metrics = Metrics::new();
+    metrics.time_calls();
+    metrics.create_series(CallLabels { service: "etcdserverpb.KV", method: "Put", kind: "unary" });
+
+    let page = metrics.render();
+    let rendered = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
+    rendered.chain(METRIC_NAMES.iter().copied()).map(String::from).collect()
 }
 
 /// The paths of all fields and enum values that a plan accepts, such as `options.members`.
