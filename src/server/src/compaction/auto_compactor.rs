@@ -113,6 +113,9 @@ impl AutoCompactor {
 
     /// Samples the revision regularly, and compacts the history that is older than `period`.
     async fn by_period(&self, period: Duration) {
+        // A sample taken during WAL replay would be stale, so its compaction would free less.
+        self.status.wait_for_replay(&*self.context.clock).await;
+
         let mut periodic = Periodic::new(period, self.context.clock.now().since_start());
 
         // Persist samples only for long retention periods, which restarts could keep from ever

@@ -4,13 +4,17 @@ use super::revocations::PendingRevocations;
 use crate::settings::Settings;
 use crate::state::State;
 use detcd_env::locks::Mutex;
-use detcd_env::{MonotonicTime, Signal};
+use detcd_env::{Clock, MonotonicTime, Signal};
 use detcd_proto::etcdserverpb::ResponseHeader;
 use detcd_proto::raftpb::ConfChange;
 use detcd_proto::{Error, Result};
 use detcd_raft::{Index, NodeId, Term};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Notify;
+
+/// The polling interval while the WAL is replayed at startup.
+const REPLAY_POLL: Duration = Duration::from_millis(50);
 
 /// This member's view of consensus: its role, the leader, and the progress of the log.
 #[derive(Clone, Copy, Debug, Default)]
@@ -74,6 +78,17 @@ impl RaftStatus {
 
     pub(crate) fn update(&self, update: impl FnOnce(&mut View)) {
         update(&mut self.view.lock());
+    }
+
+    /// Waits at startup until the committed entries in the WAL have been applied.
+    pub(crate) async fn wait_for_replay(&self, clock: &dyn Clock) {
+        // Let the consensus task publish the commit index first.
+        clock.sleep(REPLAY_POLL).await;
+
+        let committed = self.view().commit;
+        while self.view().applied < committed {
+            clock.sleep(REPLAY_POLL).await;
+        }
     }
 
     /// Whether a leader is known.

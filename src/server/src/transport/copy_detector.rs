@@ -32,8 +32,6 @@ const CHECKS_PER_ELECTION: u32 = 4;
 /// The timeout of a probe, in election timeouts. A process that has lost entries waits this long
 /// for another process's probe before it starts to recover.
 const PROBE_ELECTIONS: u32 = 2;
-/// The polling interval while the WAL is replayed at startup.
-const REPLAY_POLL: Duration = Duration::from_millis(50);
 /// How long recovery stays blocked before the process stops. This allows a `member update` to take
 /// effect, and the log writer to record the loss for the next startup.
 const GRACE_PERIOD: Duration = Duration::from_secs(4);
@@ -130,11 +128,7 @@ impl CopyDetector {
         let mut verified_urls = Vec::new();
 
         // Until the WAL is replayed, the member list may show an address that the member has left.
-        clock.sleep(REPLAY_POLL).await;
-        let committed = self.status.view().commit;
-        while self.status.view().applied < committed {
-            clock.sleep(REPLAY_POLL).await;
-        }
+        self.status.wait_for_replay(&**clock).await;
 
         let connected_by = clock.now() + settings.election_timeout;
         loop {
