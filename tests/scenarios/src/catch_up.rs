@@ -76,6 +76,21 @@ fn follower_that_cannot_dial_the_leader_fetches_a_snapshot_from_another_peer() {
     });
 }
 
+/// The first offer arrives before the follower can know that the leader is undialable.
+#[test]
+fn follower_stops_retrying_an_undialable_leader_promptly() {
+    with_short_log().run(async |cluster| {
+        cluster.move_leader(1).await.unwrap();
+        cluster.stop(2).await;
+        make_leader_undialable(&cluster).await;
+
+        restart_and_wait(&cluster, 2).await;
+
+        let attempts = cluster.log(2).matches("snapshot transfer interrupted").count();
+        assert!(attempts <= 12, "{attempts} failed attempts");
+    });
+}
+
 #[test]
 fn new_member_that_cannot_dial_the_leader_fetches_a_snapshot_from_another_peer() {
     with_short_log().spare_members(1).run(async |cluster| {

@@ -41,9 +41,9 @@ use tokio::sync::oneshot;
 /// The maximum number of consecutive transfer attempts without progress. The member then waits for
 /// the leader's next snapshot offer.
 const ATTEMPTS_MAX: u32 = 20;
-/// Other senders than the leader get fewer attempts, because a better one may be available, and no
-/// entries are applied during a rebuild.
-const PEER_ATTEMPTS_MAX: u32 = 3;
+/// The limit before any data has arrived, and for senders other than the leader. A better sender
+/// may be available, and no entries are applied during a rebuild.
+const QUICK_ATTEMPTS_MAX: u32 = 3;
 /// The largest valid manifest. A manifest takes a few kilobytes plus the leases.
 const MANIFEST_BYTES_MAX: u64 = 1 << 30;
 
@@ -266,7 +266,7 @@ async fn receive(
     owner: &Checkpointer,
     source: Source,
 ) -> Result<Option<(StateMachine, Vec<DataFileMeta>)>, StorageError> {
-    let attempts = if source.is_from_leader { ATTEMPTS_MAX } else { PEER_ATTEMPTS_MAX };
+    let attempts = if source.is_from_leader { ATTEMPTS_MAX } else { QUICK_ATTEMPTS_MAX };
     let mut transfer = Transfer::default();
     let handles = owner.handles.clone();
     let metrics = &handles.context.metrics;
@@ -274,7 +274,7 @@ async fn receive(
     let labels = [sender_id.as_str()];
     let started_at = handles.context.clock.now();
 
-    let mut attempts_left = attempts;
+    let mut attempts_left = QUICK_ATTEMPTS_MAX;
     let mut furthest_offset = 0;
     while attempts_left > 0 {
         let inflight = metrics.snapshot_receive_inflights_total.with_label_values(&labels);
