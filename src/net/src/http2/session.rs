@@ -60,8 +60,8 @@ pub struct Session {
     streams: BTreeMap<u32, Stream>,
     /// The highest accepted stream ID.
     accepted: u32,
-    /// Streams up to this ID may have been reset without the client knowing it yet.
-    last_reset: u32,
+    /// Streams up to this ID may have been closed without the client knowing it yet.
+    last_abandoned: u32,
     /// No further streams are accepted.
     is_closed: bool,
     /// The connection has closed, ending all streams.
@@ -146,7 +146,7 @@ impl Session {
             full_stream_window: settings.stream_window,
             streams: BTreeMap::new(),
             accepted: 0,
-            last_reset: 0,
+            last_abandoned: 0,
             is_closed: false,
             is_disconnected: false,
             is_throttled: false,
@@ -426,8 +426,8 @@ impl Session {
         match added {
             Some(Ok(())) => self.unread += data.len(),
             Some(Err(code)) => self.reset(id, code),
-            None if id > self.last_reset => self.reset(id, Code::StreamClosed),
-            // We may have reset the stream while the data was in flight.
+            None if id > self.last_abandoned => self.reset(id, Code::StreamClosed),
+            // We may have closed the stream while the data was in flight.
             None => {}
         }
         Ok(())
@@ -484,17 +484,17 @@ impl Session {
 
     /// Resets a stream with the given error code.
     pub(super) fn reset(&mut self, id: u32, code: Code) {
-        self.last_reset = self.last_reset.max(id);
+        self.last_abandoned = self.last_abandoned.max(id);
         self.write(frame::RST_STREAM, 0, id, &(code as u32).to_be_bytes());
         self.cancel(id);
     }
 
     /// Handles RST_STREAM from the client: ends the stream.
     pub(super) fn on_reset(&mut self, id: u32) {
-        // Late data is tolerated on streams up to `last_reset`. The client knows that this stream
-        // is closed, so further data on it is an error.
-        if self.last_reset == id {
-            self.last_reset -= 1;
+        // Late data is tolerated on streams up to `last_abandoned`. The client knows that this
+        // stream is closed, so further data on it is an error.
+        if self.last_abandoned == id {
+            self.last_abandoned -= 1;
         }
         self.cancel(id);
     }
@@ -628,7 +628,17 @@ impl Session {
 
     /// Removes a stream whose response is complete.
     fn response_sent(&mut self, id: u32) {
-        if self.remove(id).is_some_and(|stream| !stream.is_request_complete) {
+        let Some(stream) = self.remove(id) else { return };
+        if stream.is_request_complete {
+            return;
+        }
+
+        let fits_window = stream.expected.is_some_and(|left| left <= stream.window.open.into());
+        if fits_window && !self.is_throttled {
+            // curl 7.88 discards a response that is followed by a reset. This client can finish its
+            // request without a window update, so just ignore the rest.
+            self.last_abandoned = self.last_abandoned.max(id);
+        } else {
             // The rest of the request is not needed (RFC 9113, section 8.1).
             self.reset(id, Code::NoError);
         }

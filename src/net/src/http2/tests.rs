@@ -387,6 +387,31 @@ async fn trailers_wait_for_the_data_and_an_early_response_ends_the_request() {
     assert_eq!(raw.send(&[update(1, 4)]).await, rest);
 }
 
+/// The headers of a PUT on stream 1 that declares the length of its body.
+fn put_with_length(body_bytes: u32) -> Vec<u8> {
+    let mut head = PUT.to_vec();
+    super::hpack::encode(&mut head, "content-length", body_bytes.to_string().as_bytes());
+    frame(HEADERS, END_HEADERS, 1, &head)
+}
+
+#[tokio::test]
+async fn early_response_lets_a_short_request_finish_without_a_reset() {
+    let mut raw = Raw::new().await;
+    let trailers = frame(HEADERS, WHOLE, 1, b"");
+
+    assert_eq!(raw.send(&[put_with_length(4)]).await.last(), Some(&trailers));
+    assert!(raw.send(&[frame(DATA, END_STREAM, 1, b"body")]).await.is_empty());
+}
+
+#[tokio::test]
+async fn early_response_resets_a_request_that_exceeds_its_window() {
+    let mut raw = Raw::new().await;
+
+    let response = raw.send(&[put_with_length(LIMITS.stream_window + 1)]).await;
+
+    assert_eq!(response.last(), Some(&reset(1, Code::NoError)));
+}
+
 #[tokio::test]
 async fn padding_does_not_use_up_the_windows() {
     let padding = frame(DATA, PADDED, 1, &[255; 256]).repeat(1000);
