@@ -570,17 +570,17 @@ fn undo_txn_sizes(key: &'static str, value_bytes: usize, count: usize) -> Vec<us
 
 #[test]
 fn undo_txn_has_at_most_128_keys() {
-    assert_eq!(undo_txn_sizes("a", 1, 130), [128, 2]);
+    assert_eq!(undo_txn_sizes("a", /* value_bytes */ 1, /* count */ 130), [128, 2]);
 }
 
 #[test]
 fn undo_txn_has_at_most_one_mebibyte() {
-    assert_eq!(undo_txn_sizes("a", 400_000, 3), [2, 1]);
+    assert_eq!(undo_txn_sizes("a", /* value_bytes */ 400_000, /* count */ 3), [2, 1]);
 }
 
 #[test]
 fn undo_writes_each_kubernetes_object_in_its_own_txn() {
-    assert_eq!(undo_txn_sizes("/registry/a", 1, 2), [1, 1]);
+    assert_eq!(undo_txn_sizes("/registry/a", /* value_bytes */ 1, /* count */ 2), [1, 1]);
 }
 
 /// Compiles only if the simulator can spawn these futures.

@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_request_counts_are_omitted() {
+    fn requests_are_counted_by_outcome_per_outage_and_per_client() {
         let call = |outcome| Call {
             client: "client 0".into(),
             member: 0,
@@ -382,6 +382,9 @@ mod tests {
             call(CallOutcome::Unknown),
         ];
         let text = render_text(&build_timeline(&Record { calls, ..record() }));
+
+        // The outage's line counts an unknown outcome as a failure. It omits "completed during the
+        // gap", whose count is zero.
         assert!(text.contains("5.000 s; 1 call completed afterward, 2 calls failed\n"), "{text}");
         assert!(text.contains("client 0: 1 failed, 1 late, 1 unknown\n"), "{text}");
     }

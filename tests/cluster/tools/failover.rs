@@ -97,15 +97,18 @@ fn wait_for_keys(url: &str, prefix: &str, expected: usize) {
 fn a_watch_returns_to_its_member_if_the_others_are_down() {
     let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
-    let absent = cluster.add().unwrap();
-    let endpoints = format!("{url},{}", cluster.members[absent].client_url);
+
+    // The second endpoint belongs to a member that is never started. Keep that member out of the
+    // cluster, or the restart below would list it in `--initial-cluster`.
+    let index = cluster.add().unwrap();
+    let never_started = cluster.members.remove(index);
+    let endpoints = format!("{url},{}", never_started.client_url);
 
     put(&url, "before");
     let watch = Background::start(&endpoints, "watch key --rev=1");
     assert_eq!(watch.next_watched_value(), "before");
 
     cluster.kill(0).unwrap();
-    cluster.members.truncate(1);
     cluster.spawn(0).unwrap();
     put(&url, "after");
     assert_eq!(watch.next_watched_value(), "after");

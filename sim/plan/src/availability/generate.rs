@@ -63,7 +63,7 @@ impl Plan {
 
 /// Production defaults with the machine settings of `generated`, and sometimes halved timeouts.
 fn ordinary_options(rng: &mut SimRng, generated: &Options) -> Options {
-    // With the last pair, all members but one get half the election timeout.
+    // For the last pair, `Degradation::generate` halves the timeout of all members but one.
     let timeouts_ms = [(100, 1_000), (50, 500), (50, 1_000)];
     let (heartbeat_ms, election_ms) = timeouts_ms[rng.weighted(&[9, 9, 2])];
     Options {

@@ -476,14 +476,17 @@ mod tests {
     }
 
     #[test]
-    fn held_data_file_stays_open_until_the_state_is_replaced() {
+    fn held_data_file_outlives_a_rewrite_but_not_a_newly_loaded_store() {
         let table = block_on(table_of_one());
         let is_open = || table.get(1).is_some();
         table.hold(1);
+
+        // A rewrite drops the only file from the current store.
         table.replace(0..1, None, Droppable::default());
         table.close_unneeded();
         assert!(is_open());
 
+        // Switching to another store, here one without files, releases all holds.
         table.set_current(&[]);
         table.close_unneeded();
         assert!(!is_open());

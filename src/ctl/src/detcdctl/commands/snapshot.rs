@@ -85,6 +85,7 @@ pub(crate) async fn write(client: &Client, part: &mut PartialFile) -> Result<Str
         version = chunk.version;
     }
 
+    // The database fills whole sectors, so only the trailing checksum leaves a remainder.
     if written % SECTOR_BYTES != CHECKSUM_BYTES {
         return Err(Failure::of(format!("sha256 checksum not found [bytes: {written}]")));
     }
