@@ -76,7 +76,25 @@ fn follower_that_cannot_dial_the_leader_fetches_a_snapshot_from_another_peer() {
     });
 }
 
-/// The first offer arrives before the follower can know that the leader is undialable.
+/// A stateful firewall has this effect: it keeps the connections that carry Raft messages, and
+/// blocks the new one that a transfer needs.
+#[test]
+fn follower_falls_back_to_another_peer_if_a_connected_leader_sends_no_snapshot() {
+    with_short_log().run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        cluster.stop(2).await;
+        put_keys(&cluster.client(0), 40).await;
+
+        // The follower makes three attempts per sender.
+        cluster.inject(Fault::AbortSnapshotTransfer { after_chunks: 0, times: 3 });
+        restart_and_wait(&cluster, 2).await;
+
+        assert_eq!(cluster.leader().await, 0);
+        let sent = cluster.client(1).metric("etcd_network_snapshot_send_success").await;
+        assert!(sent.is_ok(), "m1 has sent no snapshot");
+    });
+}
+
 #[test]
 fn follower_stops_retrying_an_undialable_leader_promptly() {
     with_short_log().run(async |cluster| {
@@ -87,7 +105,7 @@ fn follower_stops_retrying_an_undialable_leader_promptly() {
         restart_and_wait(&cluster, 2).await;
 
         let attempts = cluster.log(2).matches("snapshot transfer interrupted").count();
-        assert!(attempts <= 12, "{attempts} failed attempts");
+        assert!(attempts <= 6, "{attempts} failed attempts");
     });
 }
 

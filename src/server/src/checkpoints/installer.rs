@@ -104,31 +104,18 @@ pub(crate) async fn install(
     // An offer may be stale, for example after waiting on a full disk. Only the current leader
     // retains the log after its snapshot, so fetching from a former one would require a second
     // transfer.
-    let handles = owner.handles.clone();
-    if has_other_leader(&handles, offer.from) {
+    let SnapshotOffer { from, index, .. } = offer;
+    let source = Source { from, index, index_min: 0, offered_by: Some(from) };
+    if source.is_replaced(owner) {
         return Ok(());
     }
 
-    let source = choose_source(&handles, offer).await;
+    let handles = owner.handles.clone();
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Accepted));
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Begun));
     let done = install_from(owner, source).await;
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Ended));
     done
-}
-
-/// Chooses the leader as the sender, unless only the leader can open connections. Any peer's
-/// checkpoint will do then, because it holds only committed entries.
-async fn choose_source(handles: &CheckpointHandles, offer: SnapshotOffer) -> Source {
-    let SnapshotOffer { from, index, .. } = offer;
-
-    if handles.peers.get(from).is_some_and(|leader| leader.is_undialable()) {
-        let infos = handles.peers.refresh_infos(handles.context.settings.election_timeout).await;
-        if let Some(info) = infos.iter().find(|info| info.applied >= index) {
-            return Source { from: info.member_id, index, index_min: index, is_from_leader: false };
-        }
-    }
-    Source { from, index, index_min: 0, is_from_leader: true }
 }
 
 /// Receives a checkpoint, and installs it if the Raft core still needs it.
@@ -178,7 +165,7 @@ pub(crate) async fn rebuild(
     let _stopping = handles.inbox.send(Event::HoldApply { reply }).await;
     let Ok(Some(index_min)) = held.await else { return Ok(()) };
 
-    let source = Source { from: request.from, index: index_min, index_min, is_from_leader: false };
+    let source = Source { from: request.from, index: index_min, index_min, offered_by: None };
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Begun));
     let done = rebuild_from(owner, source).await;
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Ended));
@@ -222,22 +209,42 @@ struct Source {
     index: Index,
     /// The checkpoint must include at least this entry.
     index_min: Index,
-    /// Whether the sender was selected because it is the leader. If so, a leader change aborts a
+    /// The leader that offered the snapshot, or `None` for a rebuild. A leader change aborts a
     /// stalled transfer. An active transfer continues, because frequent elections could otherwise
     /// keep it from ever finishing.
-    is_from_leader: bool,
+    offered_by: Option<NodeId>,
 }
 
 impl Source {
+    fn is_leader(self) -> bool {
+        self.offered_by == Some(self.from)
+    }
+
     /// Whether another member has become leader. The new leader will offer its own snapshot, and
     /// may need this member for a quorum.
     fn is_replaced(self, owner: &Checkpointer) -> bool {
-        self.is_from_leader && has_other_leader(&owner.handles, self.from)
+        let leader = owner.handles.status.view().leader;
+        leader != 0 && self.offered_by.is_some_and(|offered_by| offered_by != leader)
+    }
+
+    /// Finds a peer to use in place of a leader that sends nothing, for example because a firewall
+    /// blocks new connections to it. Any peer's checkpoint will do, because it holds only committed
+    /// entries. Returns `None` if the offer is obsolete, or no peer has applied its index.
+    async fn fallback(self, owner: &Checkpointer) -> Option<Source> {
+        let handles = &owner.handles;
+        let is_obsolete = self.is_replaced(owner) || handles.status.view().applied >= self.index;
+        if !self.is_leader() || is_obsolete || handles.lifecycle.stop_reason().is_some() {
+            return None;
+        }
+
+        let infos = handles.peers.refresh_infos(handles.context.settings.election_timeout).await;
+        let mut others = infos.iter().filter(|info| info.member_id != self.from);
+        let peer = others.find(|info| info.applied >= self.index)?;
+        Some(Source { from: peer.member_id, index_min: self.index, ..self })
     }
 
     /// Completes when the sender has been silent for `work_time` plus the timeout of transfers. It
-    /// completes sooner if the sender is no longer the leader, which is checked once per election
-    /// timeout.
+    /// completes sooner if the leader has changed, which is checked once per election timeout.
     async fn sender_timeout(self, owner: &Checkpointer, sender: &Peer, work_time: Duration) {
         let clock = &owner.handles.context.clock;
         let settings = &owner.handles.context.settings;
@@ -253,21 +260,37 @@ impl Source {
     }
 }
 
-/// Whether a leader is known, and is not `member`.
-fn has_other_leader(handles: &CheckpointHandles, member: NodeId) -> bool {
-    let leader = handles.status.view().leader;
-    leader != 0 && leader != member
-}
-
-/// Receives a complete checkpoint and opens its data files. Returns `None` after too many
-/// attempts without progress, if the sender is no longer the leader (see `Source`), or if the
-/// received state fails verification. A state that does not fit in memory stops the member.
+/// Receives a complete checkpoint and opens its data files. Returns `None` if the download or the
+/// verification of the received state fails.
 async fn receive(
     owner: &Checkpointer,
     source: Source,
 ) -> Result<Option<(StateMachine, Vec<DataFileMeta>)>, StorageError> {
-    let attempts = if source.is_from_leader { ATTEMPTS_MAX } else { QUICK_ATTEMPTS_MAX };
     let mut transfer = Transfer::default();
+    let mut is_complete = download(owner, source, &mut transfer).await?;
+    if transfer.received == 0
+        && let Some(fallback) = source.fallback(owner).await
+    {
+        is_complete = download(owner, fallback, &mut transfer).await?;
+    }
+    if !is_complete {
+        return Ok(None);
+    }
+
+    let metas = transfer.files.iter().map(|file| *file.meta()).collect();
+    Ok(into_state(transfer, &owner.handles).await.map(|state| (state, metas)))
+}
+
+/// Fetches a checkpoint from one sender, with retries. Returns false after too many attempts
+/// without progress, or if the leader has changed (see `Source`). A state that does not
+/// fit in memory stops the member.
+async fn download(
+    owner: &Checkpointer,
+    source: Source,
+    transfer: &mut Transfer,
+) -> Result<bool, StorageError> {
+    let attempts_after_progress =
+        if source.is_leader() { ATTEMPTS_MAX } else { QUICK_ATTEMPTS_MAX };
     let handles = owner.handles.clone();
     let metrics = &handles.context.metrics;
     let sender_id = hex(source.from);
@@ -279,13 +302,13 @@ async fn receive(
     while attempts_left > 0 {
         let inflight = metrics.snapshot_receive_inflights_total.with_label_values(&labels);
         inflight.inc();
-        let fetched = fetch(owner, source, &mut transfer).await;
+        let fetched = fetch(owner, source, transfer).await;
         inflight.dec();
 
         // Only a new high-water mark counts as progress, because a transfer may restart from 0.
         if transfer.received > furthest_offset {
             furthest_offset = transfer.received;
-            attempts_left = attempts;
+            attempts_left = attempts_after_progress;
         } else {
             attempts_left -= 1;
         }
@@ -297,18 +320,16 @@ async fn receive(
                 durations.with_label_values(&labels).observe(took);
                 metrics.snap_db_save_total_duration_seconds.observe(took);
                 metrics.snapshot_receive_success.with_label_values(&labels).inc();
-
-                let metas = transfer.files.iter().map(|file| *file.meta()).collect();
-                return Ok(into_state(transfer, &handles).await.map(|state| (state, metas)));
+                return Ok(true);
             }
             Err(FetchError::Storage(error)) => return Err(error),
             Err(FetchError::Memory(error)) => {
                 handles.lifecycle.stop(StopReason::Failed(error.to_string()));
-                return Ok(None);
+                return Ok(false);
             }
             Err(FetchError::Sender(reason)) => {
                 // The sender's checkpoint is corrupt, so the partial transfer can't be resumed.
-                transfer = Transfer::default();
+                *transfer = Transfer::default();
                 reason
             }
             Err(FetchError::Transfer(reason)) => reason,
@@ -316,7 +337,7 @@ async fn receive(
 
         metrics.snapshot_receive_failures.with_label_values(&labels).inc();
         if source.is_replaced(owner) {
-            return Ok(None);
+            return Ok(false);
         }
         tracing::info!(
             reason,
@@ -327,7 +348,7 @@ async fn receive(
             handles.context.clock.sleep(handles.context.settings.election_timeout / 4).await;
         }
     }
-    Ok(None)
+    Ok(false)
 }
 
 /// The data received so far.

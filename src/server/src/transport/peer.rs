@@ -379,19 +379,12 @@ impl Peer {
         self.is_in_contact() && self.connection.get().is_none()
     }
 
-    /// Whether the peer has been alive for a while, but this member has failed to connect to it.
-    pub(crate) fn is_undialable(&self) -> bool {
-        self.had_time_to_dial() && self.is_inbound_only()
-    }
-
     /// Whether the peer has been alive for a while, but not at a URL in the list of members.
     pub(super) fn is_misaddressed(&self) -> bool {
+        let had_time_to_dial =
+            self.connected_for() > Some(2 * self.handles.context.settings.election_timeout);
         let is_unlisted = self.routes.route().is_some_and(|route| !self.routes.is_listed(&route));
-        self.had_time_to_dial() && (self.is_inbound_only() || is_unlisted)
-    }
-
-    fn had_time_to_dial(&self) -> bool {
-        self.connected_for() > Some(2 * self.handles.context.settings.election_timeout)
+        had_time_to_dial && (self.is_inbound_only() || is_unlisted)
     }
 
     /// Drops the queued messages when there is no stream for them, and reports the loss. They would
