@@ -113,6 +113,12 @@ impl Head {
         is_allowed
     }
 
+    /// Whether the client waits for a 100 (Continue) response before it sends the body (RFC 9110,
+    /// section 10.1.1).
+    pub(super) fn expects_continue(&self) -> bool {
+        self.header("expect").is_some_and(|value| value.eq_ignore_ascii_case(b"100-continue"))
+    }
+
     pub(super) fn is_too_long(&self) -> bool {
         self.bytes > HEAD_BYTES_MAX
     }

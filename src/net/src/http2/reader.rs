@@ -228,6 +228,10 @@ impl Reader {
         let is_accepted = session.open(id, head.length);
         if is_accepted && ends_stream {
             session.end_request(id)?;
+        } else if is_accepted && head.expects_continue() {
+            let mut status = Vec::new();
+            hpack::encode(&mut status, ":status", b"100");
+            session.write_headers(id, &status, false);
         }
         Ok(is_accepted)
     }

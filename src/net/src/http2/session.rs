@@ -257,7 +257,7 @@ impl Session {
 
     /// Whether there are open streams, all of which have unread data and no response yet. In that
     /// case no handler is waiting for the client, so the server can stop reading the socket without
-    /// deadlocking. On a narrowed connection, the driver is woken as soon as a handler reads.
+    /// deadlocking. On a throttled connection, the driver is woken as soon as a handler reads.
     pub fn are_all_streams_unread(&self) -> bool {
         !self.streams.is_empty()
             && self

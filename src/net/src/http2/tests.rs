@@ -387,10 +387,23 @@ async fn trailers_wait_for_the_data_and_an_early_response_ends_the_request() {
     assert_eq!(raw.send(&[update(1, 4)]).await, rest);
 }
 
+#[tokio::test]
+async fn expect_header_gets_an_interim_response_and_the_stream_stays_open() {
+    let mut raw = Raw::new().await;
+    let mut head = POST.to_vec();
+    hpack::encode(&mut head, "expect", b"100-Continue");
+
+    let response = raw.send(&[frame(HEADERS, END_HEADERS, 1, &head)]).await;
+    assert_eq!(response[0], frame(HEADERS, END_HEADERS, 1, b"\x20\0\x07:status\x03100"));
+
+    let echoed = raw.send(&[frame(DATA, END_STREAM, 1, b"x")]).await;
+    assert_eq!(echoed[0], frame(DATA, 0, 1, b"x"));
+}
+
 /// The headers of a PUT on stream 1 that declares the length of its body.
 fn put_with_length(body_bytes: u32) -> Vec<u8> {
     let mut head = PUT.to_vec();
-    super::hpack::encode(&mut head, "content-length", body_bytes.to_string().as_bytes());
+    hpack::encode(&mut head, "content-length", body_bytes.to_string().as_bytes());
     frame(HEADERS, END_HEADERS, 1, &head)
 }
 
