@@ -136,6 +136,7 @@ impl AutoCompactor {
                 periodic.compacted(revision, self.context.clock.now().since_start());
             }
 
+            // Save only after the pause: a restart counts a full interval for every saved sample.
             if saves_samples && let Err(error) = self.sample_file.save(&periodic.samples).await {
                 tracing::warn!(%error, "cannot save the progress of automatic compaction");
             }
