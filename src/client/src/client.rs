@@ -265,6 +265,12 @@ impl Client {
     ) -> BoxFuture<'_, Result<Bytes>> {
         Box::pin(async move {
             match policy {
+                // tokio rounds deadlines up to a millisecond, so a fast response could otherwise
+                // beat a zero timeout.
+                RetryPolicy::WithFailover(limit) if limit.is_zero() => Err(Error::Timeout),
+                RetryPolicy::WithoutFailover if self.config.command_timeout.is_zero() => {
+                    Err(Error::Timeout)
+                }
                 RetryPolicy::WithFailover(limit) => self.send_to_any(&request, limit).await,
                 RetryPolicy::WithoutFailover => {
                     let result =
