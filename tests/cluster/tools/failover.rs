@@ -1,4 +1,5 @@
-//! Long-running `detcdctl` commands survive the failure of the member they are connected to.
+//! Long-running `detcdctl` commands survive the failure of the member they are connected to,
+//! and are not limited by the command timeout.
 
 use crate::binary;
 use harness::{Cluster, Run, detcdctl, retry, signal, wait_or_kill};
@@ -260,4 +261,23 @@ fn a_mirror_waits_for_its_destination() {
     destination.spawn(0).unwrap();
     wait_for_keys(&destination_url, "key", 2);
     assert!(mirror.child.try_wait().unwrap().is_none());
+}
+
+#[test]
+fn long_running_commands_accept_a_zero_command_timeout() {
+    let cluster = Cluster::start(&binary(), 1, &[]).unwrap();
+    let url = cluster.endpoints().remove(0);
+    let start = |line: &str| Background::start(&url, &format!("{line} --command-timeout=0"));
+
+    put(&url, "value");
+    let granted = detcdctl(&url).args(["lease", "grant", "600"]).run_ok();
+    let lease = granted.split(' ').nth(1).unwrap();
+
+    assert!(start("lock mutex").next_line().starts_with("mutex/"));
+    assert_eq!(start("elect election candidate").next_elected_value(), "candidate");
+    assert_eq!(start("watch key --rev=1").next_watched_value(), "value");
+    assert!(start(&format!("lease keep-alive {lease}")).next_line().contains("keepalived"));
+
+    let _mirror = start(&format!("make-mirror --prefix=key --dest-prefix=copy {url}"));
+    wait_for_keys(&url, "copy", 1);
 }

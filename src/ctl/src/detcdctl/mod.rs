@@ -199,6 +199,19 @@ impl LazyOptions<'_> {
         self.config.get_or_init(|| options.client.clone());
         Ok(options)
     }
+
+    /// The options of a command that runs until it is interrupted. etcdctl ignores the command
+    /// timeout in these commands, so scripts pass zero to mean "no limit". Here it still limits
+    /// individual steps, such as connecting, so zero is replaced with the default.
+    fn read_for_long_running_command(&self) -> Result<Options> {
+        let mut options = Options::read(self.matches)?;
+        if options.client.command_timeout.is_zero() {
+            options.client.command_timeout = Config::default().command_timeout;
+        }
+
+        self.config.get_or_init(|| options.client.clone());
+        Ok(options)
+    }
 }
 
 async fn dispatch(cli: Cli, matches: &ArgMatches, config: &OnceCell<Config>) -> Result<()> {
@@ -208,11 +221,14 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, config: &OnceCell<Config>) -> 
         Cli::Put(args) => keys::put(args, &options.read()?).await,
         Cli::Del(args) => keys::del(args, &options.read()?).await,
         Cli::Txn(args) => txn::txn(args, &options.read()?).await,
-        Cli::Watch(args) => watch::watch(args, &options.read()?).await,
+        Cli::Watch(args) => watch::watch(args, &options.read_for_long_running_command()?).await,
+        Cli::Lease(args @ lease::Lease::KeepAlive { .. }) => {
+            lease::run(args, &options.read_for_long_running_command()?).await
+        }
         Cli::Lease(args) => lease::run(args, &options.read()?).await,
         Cli::Compaction(args) => keys::compaction(args, &options.read()?).await,
-        Cli::Lock(args) => lock::lock(args, &options.read()?).await,
-        Cli::Elect(args) => lock::elect(args, &options.read()?).await,
+        Cli::Lock(args) => lock::lock(args, &options.read_for_long_running_command()?).await,
+        Cli::Elect(args) => lock::elect(args, &options.read_for_long_running_command()?).await,
         Cli::Member(args) => cluster::member(args, &options.read()?).await,
         Cli::Endpoint(args) => endpoint::endpoint(args, &options.read()?).await,
         Cli::Alarm(args) => endpoint::alarm(args, &options.read()?).await,
@@ -223,7 +239,9 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, config: &OnceCell<Config>) -> 
         Cli::User(args) => auth::user(args, &options.read()?).await,
         Cli::Role(args) => auth::role(args, &options.read()?).await,
         Cli::Check(args) => check::check(args, &options.read()?).await,
-        Cli::MakeMirror(args) => mirror::mirror(args, &options.read()?).await,
+        Cli::MakeMirror(args) => {
+            mirror::mirror(args, &options.read_for_long_running_command()?).await
+        }
         Cli::Backup(args) => {
             backup::backup(args, &options.read()?, &command().name(own_name())).await
         }
