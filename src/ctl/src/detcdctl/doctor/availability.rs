@@ -290,6 +290,21 @@ fn report_state(probe: &Probe, report: &mut Report) {
     );
 }
 
+/// The most voters that any of these members is connected to, or `None` without status pages.
+///
+/// A status page counts a crashed peer until that member's next attempt to connect fails, whereas
+/// the recordings show the crash as soon as any member has noticed it.
+fn connected_voters(probes: &[&Probe], faults: Option<&Diagnosis>) -> Option<usize> {
+    let pages = probes.iter().filter_map(|probe| probe.page.as_ref());
+    let connected = pages.map(|page| page.connected_voters).max()?;
+    let Some(faults) = faults else { return Some(connected) };
+
+    let is_absent =
+        |voter| faults.open().any(|cause| cause.kind.is_absence() && cause.members == [voter]);
+    let present = faults.member_list.voters.iter().filter(|&&voter| !is_absent(voter));
+    Some(connected.min(present.count()))
+}
+
 /// Reports the listed members that do not respond.
 fn report_unresponsive_members(probes: &[Probe], faults: Option<&Diagnosis>, report: &mut Report) {
     let unresponsive: Vec<&Probe> = probes.iter().filter(is_unresponsive_member).collect();
@@ -301,8 +316,7 @@ fn report_unresponsive_members(probes: &[Probe], faults: Option<&Diagnosis>, rep
     let responding = voters - unresponsive.iter().copied().filter(is_listed_voter).count();
     let with_leader: Vec<&Probe> =
         probes.iter().filter(|probe| probe.has_leader() == Some(true)).collect();
-    let connected =
-        with_leader.iter().filter_map(|probe| Some(probe.page.as_ref()?.connected_voters)).max();
+    let connected = connected_voters(&with_leader, faults);
     let mut remedy = "Check that the member is running, and read its log. If it has stopped, \
                       restart it with its existing data directory. Start a newly added member with \
                       the settings printed by `member add`.";

@@ -303,6 +303,29 @@ fn peer_connectivity_takes_precedence_over_client_reachability() {
 }
 
 #[test]
+fn recorded_crash_takes_precedence_over_a_stale_status_page() {
+    let mut probes = healthy_cluster();
+    probes[0].page = Some(page("serving", "1", 3));
+    disconnect(&mut probes[2], ConnectFailure::Refused);
+
+    let mut faults = Diagnosis { working_voters: 2, ..Diagnosis::default() };
+    faults.member_list.names = vec!["m1".into(), "m2".into(), "m3".into()];
+    faults.member_list.voters = vec![0, 1, 2];
+    faults.causes.push(Cause {
+        kind: CauseKind::Down,
+        members: vec![2],
+        links: Vec::new(),
+        from: 0,
+        to: 0,
+        evidence: String::new(),
+    });
+
+    let findings = findings_with_recordings(&probes, &faults);
+    let expected = "No response from m3 (error). 0 more can fail before writes stop.";
+    assert!(findings.iter().any(|finding| finding.message == expected), "{findings:?}");
+}
+
+#[test]
 fn unreachable_majority_is_only_a_warning_while_there_is_a_leader() {
     let mut probes = healthy_cluster();
     disconnect(&mut probes[1], ConnectFailure::Refused);
