@@ -197,14 +197,35 @@ fn wrong_port_credentials_or_address_are_not_reported_as_broken() {
     assert_cannot_inspect(&url, "", "Nothing is listening");
 }
 
-#[test]
-fn members_unreachable_only_from_client_are_not_reported_as_down() {
+/// Starts three members whose advertised client URLs refuse connections.
+fn start_with_unreachable_client_urls() -> Cluster {
     let mut cluster = prepare(3, &[]);
     for index in 0..3 {
         let hidden = format!("--advertise-client-urls=http://127.0.0.1:{}", index + 1);
         cluster.spawn_with(index, &[&hidden]).unwrap();
     }
     wait_for_all(&mut cluster);
+    cluster
+}
+
+#[test]
+fn reports_quorum_loss_that_began_just_before_the_first_poll() {
+    let mut cluster = start_with_unreachable_client_urls();
+    let first = cluster.endpoints().remove(0);
+    put(&first);
+
+    // The first poll ends at once, before m0 has noticed that m2 is silent.
+    cluster.kill(1).unwrap();
+    cluster.signal(2, "-STOP").unwrap();
+
+    let Diagnosis { text, code } = diagnosis(&first);
+    assert!(text.contains("BROKEN"), "{text}");
+    assert_eq!(code, Some(1), "{text}");
+}
+
+#[test]
+fn members_unreachable_only_from_client_are_not_reported_as_down() {
+    let cluster = start_with_unreachable_client_urls();
 
     let expected = "However, 3 of 3 voting members are connected to each other";
     let found = wait_for_finding(&cluster.endpoints()[0], expected, || {});

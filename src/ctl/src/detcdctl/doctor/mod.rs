@@ -49,7 +49,8 @@ pub(crate) async fn doctor(args: Doctor, options: &Options) -> Result<()> {
     let [] = exactly(args.words, "doctor takes no arguments: specify members with --endpoints")?;
     options.output.reject(&[Format::Table, Format::Fields, Format::Protobuf])?;
 
-    let (probes, faults) = examine(options).await?;
+    let began_at = Instant::now();
+    let (mut probes, mut faults) = examine(options).await?;
 
     let has_certificate = !options.client.cert.is_empty();
     let auth_enabled = match is_auth_enabled(&probes, options).await {
@@ -58,6 +59,12 @@ pub(crate) async fn doctor(args: Doctor, options: &Options) -> Result<()> {
         Some(false) if has_certificate => None,
         is_enabled => is_enabled,
     };
+
+    // After waiting for an unresponsive member or a lost quorum, the responses may predate the
+    // detection of that failure.
+    if began_at.elapsed() > RESPONSE_AGE_MAX {
+        (probes, faults) = examine(options).await?;
+    }
 
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0.0, |now| now.as_secs_f64());
     let mut findings = diagnose(&probes, faults.as_ref(), auth_enabled, now);
@@ -87,20 +94,8 @@ pub(crate) async fn doctor(args: Doctor, options: &Options) -> Result<()> {
 /// Probes all members, and diagnoses their flight recordings.
 async fn examine(options: &Options) -> Result<(Vec<Probe>, Option<Diagnosis>)> {
     let ports = ClientPorts::new(&options.client, options.client.command_timeout);
-    let probe_all = async || {
-        let (probes, faults) = join(probe_cluster(options), ports.diagnose()).await;
-        Ok((probes?, faults))
-    };
-
-    let began_at = Instant::now();
-    let first = probe_all().await?;
-    if began_at.elapsed() <= RESPONSE_AGE_MAX {
-        return Ok(first);
-    }
-
-    // Waiting for unresponsive members took the whole timeout, so the other members' responses may
-    // be stale: they may predate the detection of a recent failure. Probe again.
-    probe_all().await
+    let (probes, faults) = join(probe_cluster(options), ports.diagnose()).await;
+    Ok((probes?, faults))
 }
 
 /// Whether authentication is enabled, or `None` if that can't be determined. The request needs a
