@@ -290,10 +290,11 @@ fn report_state(probe: &Probe, report: &mut Report) {
     );
 }
 
-/// The most voters that any of these members is connected to, or `None` without status pages.
+/// The highest count of connected voters on the members' status pages, limited to the voters that
+/// the recordings do not show as absent. `None` without status pages.
 ///
-/// A status page counts a crashed peer until that member's next attempt to connect fails, whereas
-/// the recordings show the crash as soon as any member has noticed it.
+/// Each member counts a crashed peer until its own next attempt to connect fails, whereas the
+/// recordings show the crash as soon as any member has noticed it.
 fn connected_voters(probes: &[&Probe], faults: Option<&Diagnosis>) -> Option<usize> {
     let pages = probes.iter().filter_map(|probe| probe.page.as_ref());
     let connected = pages.map(|page| page.connected_voters).max()?;
@@ -341,9 +342,13 @@ fn report_unresponsive_members(probes: &[Probe], faults: Option<&Diagnosis>, rep
 
     let outlook = match connected {
         Some(connected) if connected > responding => {
-            remedy = "Check the network from this machine to the member's client URL, or specify \
-                      its address with --endpoints.";
-            format!(" However, {connected} of {voters} voting members are connected to each other.")
+            remedy = "If the member is running, check the network from this machine to its client \
+                      URL, or specify its address with --endpoints.";
+            format!(
+                " However, {connected} of {voters} voting members are connected to each other. At \
+                 most {} more can fail before writes stop.",
+                connected.min(working).saturating_sub(quorum)
+            )
         }
         _ if with_leader.is_empty() => String::new(),
         _ if responding < quorum => {

@@ -303,6 +303,16 @@ fn peer_connectivity_takes_precedence_over_client_reachability() {
 }
 
 #[test]
+fn fault_tolerance_is_reported_if_only_some_unresponsive_members_are_connected() {
+    let mut probes = healthy_cluster();
+    probes[0].page = Some(page("serving", "1", 2));
+    disconnect(&mut probes[1], ConnectFailure::Refused);
+    disconnect(&mut probes[2], ConnectFailure::Refused);
+
+    assert_reports(&probes, "At most 0 more can fail before writes stop.");
+}
+
+#[test]
 fn recorded_crash_takes_precedence_over_a_stale_status_page() {
     let mut probes = healthy_cluster();
     probes[0].page = Some(page("serving", "1", 3));
