@@ -32,6 +32,8 @@ const RESPONDING: &str = "The member is responding now. Try again with a longer 
 const UNRESPONSIVE: &str = "The member accepts connections but does not respond in time. It may be \
     paused or overloaded, or its link may be too slow for the load. List all members in \
     --endpoints.";
+const ZERO_TIMEOUT: &str = "A --command-timeout of 0 expires immediately, so this endpoint could \
+    not be checked. Try again with a longer one.";
 
 /// Prints etcdctl's error line, and the hint below it. `config` is `None` if the command has failed
 /// before it read its options.
@@ -137,6 +139,10 @@ pub(crate) async fn examine(address: &str, config: &Config) -> String {
         Err(error) => return Cause::of_client_error(&error).fixed_hint().unwrap_or(DOCTOR).into(),
     };
     let limit = config.command_timeout.min(PROBE_TIMEOUT);
+    if limit.is_zero() {
+        return ZERO_TIMEOUT.to_string();
+    }
+
     let started_at = Instant::now();
     match timeout(limit, connector.socket()).await {
         Ok(Ok(_)) => {}

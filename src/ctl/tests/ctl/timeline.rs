@@ -185,6 +185,13 @@ fn hint_distinguishes_unresponsive_from_unreachable_member() {
 }
 
 #[test]
+fn hint_does_not_blame_the_member_for_a_zero_command_timeout() {
+    let cluster = start(1, &[]);
+    let line = "get a --command-timeout=0";
+    wait_for_output(&cluster.endpoints()[0], line, &["--command-timeout of 0 expires immediately"]);
+}
+
+#[test]
 fn doctor_reports_disabled_flight_recorder() {
     let cluster = start(1, &["--flight-recorder-bytes=0"]);
     wait_for_output(&cluster.endpoints()[0], "doctor", &["No flight recording from m0"]);
