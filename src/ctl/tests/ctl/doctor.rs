@@ -214,7 +214,7 @@ fn reports_quorum_loss_that_began_just_before_the_first_poll() {
     let first = cluster.endpoints().remove(0);
     put(&first);
 
-    // The first poll ends at once, before m0 has noticed that m2 is silent.
+    // The first poll returns immediately, before m0 detects that m2 is paused.
     cluster.kill(1).unwrap();
     cluster.signal(2, "-STOP").unwrap();
 
