@@ -151,8 +151,9 @@ pub struct EventLog {
     pub events: Option<Vec<TimedEvent>>,
     /// The latest grant, revocation or expiry of each lease ID, and when it was applied.
     pub leases: BTreeMap<i64, LeaseChange>,
-    /// The corrupt data files that have been replaced, as pairs of member and file ID.
-    pub(crate) repaired_files: Vec<(usize, u64)>,
+    /// The corrupt data files that a repair task has noticed or replaced, as pairs of member and
+    /// file ID.
+    pub(crate) reported_files: Vec<(usize, u64)>,
     /// The clocks of the members.
     clocks: Vec<SimClock>,
     /// The slot of each member ID.
@@ -208,7 +209,7 @@ impl SharedEventLog {
             earlier_histories: Vec::new(),
             triggers: Vec::new(),
             leases: BTreeMap::new(),
-            repaired_files: Vec::new(),
+            reported_files: Vec::new(),
             coverage: Coverage::default(),
             totals: Totals { runs: 1, ..Totals::default() },
             members: vec![MemberView::default(); slots],

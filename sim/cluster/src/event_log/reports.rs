@@ -499,8 +499,8 @@ impl SharedEventLog {
         if let Event::Recovering { is_over, .. } = event {
             self.lock().members[member].is_recovering = !is_over;
         }
-        if let Event::FileRepaired { file } = event {
-            self.lock().repaired_files.push((member, *file));
+        if let Event::Corrupt { file } | Event::FileRepaired { file } = event {
+            self.lock().reported_files.push((member, *file));
         }
 
         self.reach(match event {

@@ -187,9 +187,9 @@ impl ResettablePeer {
     }
 
     /// If a member refuses to send a snapshot because its files are corrupt, checks that it has
-    /// also reported the corruption for repair. `earlier_repairs` is the number of repairs that had
-    /// finished in the cluster when the request began.
-    fn check_rejection(&self, status: &Status, earlier_repairs: usize) {
+    /// also reported the corruption for repair. `earlier_reports` is the length that
+    /// `reported_files` had when the request began.
+    fn check_rejection(&self, status: &Status, earlier_reports: usize) {
         if status.code() != Code::DataLoss {
             return;
         }
@@ -197,13 +197,14 @@ impl ResettablePeer {
         let corruption = &self.internals.files.corruption;
         let is_pending = corruption.files() > 0 || corruption.wants_checkpoint();
 
-        // The repair may finish while the member is still trying to open its older checkpoint.
-        let repairs = self.event_log.lock().repaired_files[earlier_repairs..].to_vec();
-        let is_repaired = repairs.iter().any(|&(member, file)| {
+        // While the member is still trying to open its older checkpoint, the repair task may
+        // replace the file, or find that a rewrite has already done so.
+        let reports = self.event_log.lock().reported_files[earlier_reports..].to_vec();
+        let is_reported = reports.iter().any(|&(member, file)| {
             member == self.member && status.message().contains(&data_file::file_name(file))
         });
 
-        let is_known = is_pending || is_repaired;
+        let is_known = is_pending || is_reported;
         let now = self.event_log.now();
         self.event_log.check(containment::check_reported(now, self.member, is_known));
     }
@@ -331,8 +332,8 @@ impl Peer for ResettablePeer {
         request: Request<pb::FetchSnapshotRequest>,
     ) -> RpcResult<Self::FetchSnapshotStream> {
         let port = self.clone();
-        let earlier_repairs = self.event_log.lock().repaired_files.len();
-        let check_rejection = move |status: &Status| port.check_rejection(status, earlier_repairs);
+        let earlier_reports = self.event_log.lock().reported_files.len();
+        let check_rejection = move |status: &Status| port.check_rejection(status, earlier_reports);
 
         let opened = self.serve(self.service.fetch_snapshot(request)).await;
         let chunks = opened.inspect_err(&check_rejection)?.into_inner();
