@@ -80,6 +80,8 @@ pub struct MemberView {
     pub checkpointed_at: Nanos,
     /// The term of the last message from a leader.
     pub leader_message_term: u64,
+    /// When a peer last received a message from it, which may be long after it has exited.
+    pub delivered_at: Nanos,
     /// When its state was last loaded: at a start, or from a snapshot.
     pub(crate) loaded_at: Nanos,
     /// When its role, its term or its leader last changed.

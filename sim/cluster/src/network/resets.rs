@@ -172,6 +172,7 @@ impl ResettablePeer {
         let mut event_log = self.event_log.lock();
         if let Some(&sender) = event_log.ids.get(&sender_id) {
             event_log.ledger.delivered(sender, self.member);
+            event_log.members[sender].delivered_at = self.event_log.now();
         }
     }
 

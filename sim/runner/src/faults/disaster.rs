@@ -175,7 +175,7 @@ impl Recovery {
         wait_for_leader(&self.cluster, &working).await;
 
         // The leader has to notice first that the others are gone.
-        tokio::time::sleep(self.election_timeouts(3)).await;
+        self.wait_for_silence(down).await;
         let removed = self.remove(up[0]).await;
         if removed.as_ref().err().and_then(error_of) != Some(Error::UnhealthyCluster) {
             let text = format!("m{down:?} are down, and removing m{} returned {removed:?}", up[0]);
@@ -188,6 +188,21 @@ impl Recovery {
         }
         wait_for_leader(&self.cluster, &all).await;
         Ok(())
+    }
+
+    /// Waits until no message from these stopped members has arrived for three election timeouts.
+    /// Messages that an earlier partition has held back can keep arriving after a process exits.
+    async fn wait_for_silence(&self, stopped: &[usize]) {
+        let event_log = self.cluster.event_log();
+        loop {
+            let began_at = event_log.now();
+            tokio::time::sleep(self.election_timeouts(3)).await;
+
+            let views = &event_log.lock().members;
+            if stopped.iter().all(|member| views[*member].delivered_at <= began_at) {
+                return;
+            }
+        }
     }
 
     /// Adds a sixth member while one of five is down. The four that are left are a quorum of six,
