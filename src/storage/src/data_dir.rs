@@ -19,6 +19,10 @@ use std::sync::Arc;
 /// An empty marker file in a pod's data directory that requests a single startup with
 /// `--force-new-cluster`.
 pub const FORCE_FILE: &str = "force-new-cluster";
+/// A marker file next to the vote files that keeps a member from starting. It holds the reason.
+pub const HALT_FILE: &str = "halted";
+/// How that reason begins if the log is only outdated, and does not conflict with the cluster's.
+pub const LOST_ENTRIES: &str = "this member has lost log entries that it acknowledged";
 /// The subdirectory that holds the member's own files.
 const MEMBER: &str = "member";
 

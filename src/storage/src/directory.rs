@@ -101,7 +101,29 @@ fn has_no_sync(error: &io::Error) -> bool {
 /// The suffix of the files that a salvage has replaced.
 pub(crate) const DAMAGED: &str = ".damaged";
 
-/// Whether a WAL repair has left `*.damaged` files in this directory.
+/// Durably renames files to `*.damaged`, skipping any with a corrupt inode, which can't be renamed.
+pub(crate) async fn mark_damaged(
+    disk: &dyn Disk,
+    dir: &Path,
+    paths: &[PathBuf],
+) -> Result<(), StorageError> {
+    for path in paths {
+        let mut target = path.clone().into_os_string();
+        target.push(DAMAGED);
+        if let Err(error) = disk.rename(path, Path::new(&target)).await
+            && !is_bad_inode(&error)
+        {
+            return Err(StorageError::io(path, "renaming", error));
+        }
+    }
+    disk.sync_dir(dir).await.context(dir, "syncing")
+}
+
+/// Whether a WAL repair has left `*.damaged` files in this directory, or may have because the
+/// directory can't be listed.
 pub async fn has_damaged(disk: &dyn Disk, dir: &Path) -> bool {
-    disk.list(dir).await.is_ok_and(|names| names.iter().any(|name| name.ends_with(DAMAGED)))
+    match disk.list(dir).await {
+        Ok(names) => names.iter().any(|name| name.ends_with(DAMAGED)),
+        Err(error) => error.raw_os_error() == Some(libc::EIO),
+    }
 }

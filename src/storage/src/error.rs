@@ -275,9 +275,9 @@ pub(crate) fn is_gone(error: &io::Error) -> bool {
 }
 
 /// Operator advice for when a member has lost data.
-const REPLACE: &str = "this copy can't be trusted, but do not delete it: replace the member if the \
-    others have a leader; otherwise run `detcdutl triage`, or restore a backup \
-    (docs/runbooks/corruption.md)";
+const REPLACE: &str = "this copy can't be trusted, but do not delete it. A read error may be \
+    temporary, so try again first. Then replace the member if the others have a leader; otherwise \
+    run `detcdutl triage`, or restore a backup (docs/runbooks/corruption.md)";
 
 /// Operator advice for a failed I/O operation.
 fn advice(error: &io::Error) -> &'static str {

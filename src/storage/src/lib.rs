@@ -39,7 +39,7 @@ pub use backup::restore::{
 pub use backup::{bbolt, etcd_wal};
 pub use checkpoint::manifest;
 pub use data_dir::DataDir;
-pub use data_dir::FORCE_FILE;
+pub use data_dir::{FORCE_FILE, HALT_FILE, LOST_ENTRIES};
 pub use data_file::receiver::{DataFileReceiver, verify_file};
 pub use data_file::{record, writer as data_file_writer};
 pub use directory::has_damaged;

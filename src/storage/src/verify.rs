@@ -119,6 +119,7 @@ async fn verify_log(
     dir.check_supported(&log.entries)?;
 
     dir.check_log(votes).await?;
+    votes.check_end(&log)?;
 
     if log.last_index < index && !checkpoint.installed {
         let detail =

@@ -7,7 +7,7 @@
 
 use crate::directory::temporary_path;
 use crate::error::{IoContext, StorageError, is_bad_inode};
-use crate::wal::Wal;
+use crate::wal::replay::Replayed;
 use crate::wal::segment::WalMetadata;
 use detcd_env::{Disk, File};
 use detcd_raft::{HardState, Loss};
@@ -180,15 +180,15 @@ impl VoteFiles {
         self.newest.map(|stored| stored.vote)
     }
 
-    /// Checks that `wal` extends at least to the end position recorded in the vote files.
+    /// Checks that `log` extends at least to the end position recorded in the vote files.
     ///
     /// # Errors
     ///
     /// Returns `Missing` if the WAL ends before the recorded position.
-    pub fn check_end(&self, wal: &Wal) -> Result<(), StorageError> {
+    pub fn check_end(&self, log: &Replayed) -> Result<(), StorageError> {
         if let Some(vote) = self.get()
-            && vote.metadata == wal.metadata()
-            && vote.end > wal.end()
+            && vote.metadata == log.metadata
+            && vote.end > log.end()
         {
             let (segment, offset) = vote.end;
             let detail = format!(

@@ -424,6 +424,27 @@ fn recovery_falls_back_to_the_older_manifest_if_the_newest_is_corrupt() {
     block_on(check_further_steps(&disk, member, "the newest manifest is corrupt"));
 }
 
+/// Flipping the bits back stands for a read error that ends.
+#[test]
+fn cleanup_deletes_nothing_while_the_manifests_are_unreadable() {
+    let (disk, last) = disk_after_workload();
+    let dir = checkpoint_dir();
+    let names = block_on(disk.list(&dir)).unwrap();
+    let toggle_damage = || {
+        let mut manifests = names.iter().filter(|name| name.ends_with(".manifest"));
+        assert!(manifests.all(|name| disk.flip_bit(&dir.join(name), 60, 2)));
+    };
+
+    toggle_damage();
+    block_on(checkpoint::clean_up(&disk, &dir, &BTreeSet::new())).unwrap();
+    block_on(checkpoint::remove_leftovers(&disk, &dir, &BTreeSet::new())).unwrap();
+    assert_eq!(block_on(disk.list(&dir)).unwrap(), names);
+
+    toggle_damage();
+    let member = block_on(Member::recover(&disk)).unwrap();
+    block_on(member.check(last, last, "the manifests were unreadable"));
+}
+
 /// The newest manifest is corrupt, and the log no longer reaches back to the older one. Falling
 /// back would skip entries, so recovery fails and names the corrupt file.
 #[test]

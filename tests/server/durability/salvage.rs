@@ -217,6 +217,11 @@ fn a_crash_at_any_step_of_a_salvage_does_not_hide_the_loss() {
             disk.power_cut();
             assert_eq!(start(&disk), Some(KNOWN_LOSS), "seed {seed}, operation {operation}");
 
+            // The old segments are kept until the member has recovered.
+            let names = block_on(disk.list(extents[0].path.parent().unwrap())).unwrap();
+            let kept = names.iter().filter(|name| name.ends_with(".damaged")).count();
+            assert!(kept >= extents.len(), "seed {seed}, operation {operation}: {names:?}");
+
             // The salvage finished before the crash, so every crash point has been tried.
             if first.is_some() {
                 assert!(operation > 10, "only {operation} steps");
@@ -254,9 +259,85 @@ fn vote_files_reveal_wal_truncation() {
     block_on(votes.store(Vote { term: 4, end, ..votes.get().unwrap() })).unwrap();
 
     assert!(disk.truncate(&extents.last().unwrap().path, 512));
-    let wal = block_on(recover(&dir, OPTIONS)).expect("truncated WAL should look intact").wal;
-    assert!(votes.check_end(&wal).is_err_and(|error| error.is_corruption()));
+    assert!(block_on(recover(&dir, OPTIONS)).is_err_and(|error| error.is_corruption()));
     assert_eq!(block_on(Salvage::read(&dir, &votes)).unwrap().unwrap().loss, Loss::Unknown);
+}
+
+/// The vote files prove that the last batch was durable, so it must not be erased as a torn write.
+#[test]
+fn failed_recovery_does_not_change_the_log() {
+    let (disk, extents) = member_disk(1);
+    let (dir, mut votes) = open(&disk);
+    let end = block_on(recover(&dir, OPTIONS)).unwrap().wal.end();
+    block_on(votes.store(Vote { term: 4, end, ..votes.get().unwrap() })).unwrap();
+
+    let last = extents.last().unwrap();
+    assert!(disk.zero(&last.path, (last.bytes - 1) / 512 * 512, 512));
+    let damaged = disk.durable_bytes(&last.path);
+
+    assert!(block_on(recover(&dir, OPTIONS)).is_err_and(|error| error.is_corruption()));
+    assert_eq!(disk.durable_bytes(&last.path), damaged);
+}
+
+/// A value may contain a sector of zeros, which is also what a torn write leaves behind.
+#[test]
+fn last_record_with_zeros_and_an_unreadable_block_is_not_torn() {
+    let disk = sim_disk(1);
+    let (dir, mut votes) = open(&disk);
+    let options = WalOptions::equal(64 << 10);
+    let mut wal = block_on(Wal::create(shared(&disk), &dir.wal_dir(), METADATA, options)).unwrap();
+    let end = wal.end();
+    let vote =
+        Vote { metadata: METADATA, term: 3, vote: 7, loss: Loss::None, is_alone: false, end };
+    block_on(votes.store(vote)).unwrap();
+
+    let data = [vec![0; 2048], vec![1; 10_000]].concat().into();
+    let entries = vec![Entry { data, ..entry((3, 1)) }];
+    block_on(wal.append(&[WalBatch { entries, ..WalBatch::default() }])).unwrap();
+    assert!(disk.make_unreadable(&wal.extents()[0].path, 8192));
+
+    assert_eq!(block_on(Salvage::read(&dir, &votes)).unwrap().unwrap().loss, Loss::Unknown);
+}
+
+/// The salvaged log lacks the entries that added the other voters, so it lists only this member.
+#[test]
+fn corrupt_vote_files_do_not_hide_an_earlier_loss_of_a_founder() {
+    let (disk, extents) = member_disk(1);
+    let (dir, _) = open(&disk);
+    let mut manifest = block_on(Manifest::load(&disk, &dir.checkpoint_dir(), 0)).unwrap();
+    manifest.sequence = 1;
+    manifest.conf_state.voters.insert(METADATA.member_id);
+    block_on(manifest.store(&disk, &dir.checkpoint_dir())).unwrap();
+    drop(dir);
+
+    assert!(disk.flip_bit(&extents[2].path, 600, 0));
+    assert_eq!(start(&disk), Some(KNOWN_LOSS));
+
+    for name in ["/data/member/vote.0", "/data/member/vote.1"] {
+        assert!(disk.flip_bit(Path::new(name), 40, 0));
+    }
+    assert_eq!(start(&disk), Some(Loss::Unknown));
+}
+
+/// An entry of term 2 was overwritten by entries of term 1, the first of which is in the gap.
+#[test]
+fn overwritten_entry_of_a_later_term_is_not_kept() {
+    let disk = sim_disk(1);
+    let (dir, votes) = open(&disk);
+    let options = WalOptions::equal(64 << 10);
+    let mut wal = block_on(Wal::create(shared(&disk), &dir.wal_dir(), METADATA, options)).unwrap();
+    let mut offsets = Vec::new();
+    for id in [(1, 1), (2, 2), (1, 2), (1, 3)] {
+        offsets.push((wal.extents().pop().unwrap().path, wal.end().1));
+        let hard_state = Some(HardState { term: 3, vote: 0, commit: 1 });
+        let batch = WalBatch { hard_state, entries: vec![entry(id)], reset_to: None };
+        block_on(wal.append(&[batch])).unwrap();
+    }
+    assert!(disk.flip_bit(&offsets[2].0, offsets[2].1 + 130, 0));
+
+    let salvage = block_on(Salvage::read(&dir, &votes)).unwrap().unwrap();
+    assert_eq!(salvage.loss, Loss::Entries { term: 1, index: 3 });
+    assert_eq!(salvage.last_kept_entry(), (1, 1));
 }
 
 /// Extents tell the scrub which segment bytes to check. Recovery must find the same extents as the

@@ -472,6 +472,14 @@ fn torn_last_batch_is_truncated_but_torn_earlier_batch_is_rejected() {
     }
 }
 
+fn open_without_checkpoint(disk: &SimDisk) -> (WalState, Base) {
+    let replayed = block_on(detcd_storage::replay_without_checkpoint(disk, &wal_dir())).unwrap();
+    let base = replayed.base;
+    let (_, state) =
+        block_on(Wal::from_replayed(shared(disk), &wal_dir(), OPTIONS, replayed)).unwrap();
+    (state, base)
+}
+
 /// If no checkpoint is readable, `open_without_checkpoint` returns all remaining entries, and the
 /// position that they follow.
 #[test]
@@ -481,8 +489,7 @@ fn opening_without_a_checkpoint_reads_all_entries() {
 
     // After a release, only the index of that position is known.
     let (disk, model) = synced_log(&steps[..reset]);
-    let (_, state, base) =
-        block_on(Wal::open_without_checkpoint(shared(&disk), &wal_dir(), OPTIONS)).unwrap();
+    let (state, base) = open_without_checkpoint(&disk);
     assert!(base.index > 0 && base.index <= model.checkpoint_index, "{base:?}");
     assert_eq!(base.term, None, "the term of a released entry should be unknown");
     assert_eq!(state.entries[0].index, base.index + 1);
@@ -491,8 +498,7 @@ fn opening_without_a_checkpoint_reads_all_entries() {
 
     // After a reset, its term is known too.
     let (disk, model) = synced_log(&steps[..reset + 2]);
-    let (_, state, base) =
-        block_on(Wal::open_without_checkpoint(shared(&disk), &wal_dir(), OPTIONS)).unwrap();
+    let (state, base) = open_without_checkpoint(&disk);
     assert_eq!(base, Base { index: 30, term: Some(4) });
     assert_eq!((state.entries, state.hard_state), (model.entries, model.hard_state));
 }
@@ -548,8 +554,7 @@ fn wal_release_retains_a_known_committed_entry() {
     assert!(block_on(wal.release(19)).unwrap() > 0);
     drop(wal);
 
-    let (_, log, base) =
-        block_on(Wal::open_without_checkpoint(shared(&disk), &wal_dir(), OPTIONS)).unwrap();
+    let (log, base) = open_without_checkpoint(&disk);
     assert_eq!((base.term, log.hard_state.commit), (None, 4));
     assert_eq!(log.entries[0].index, 4);
 }

@@ -15,7 +15,9 @@ use detcd_raft::EntryKind;
 use detcd_state::apply::{Position, StateMachine, recorded_members, request};
 use detcd_state::membership::{Members, cluster_id};
 use detcd_storage::manifest::Manifest;
-use detcd_storage::{Base, DataDir, StorageError, Wal, WalMetadata, WalOptions, WalState};
+use detcd_storage::{
+    Base, DataDir, StorageError, VoteFiles, Wal, WalMetadata, WalState, replay_without_checkpoint,
+};
 
 /// The result of opening a member without a usable checkpoint.
 pub(crate) struct LostState {
@@ -28,30 +30,39 @@ pub(crate) struct LostState {
 /// Opens the log of a member whose checkpoints are corrupt, if other members can provide a state.
 ///
 /// # Errors
-/// Returns `corruption` if there are no known peers. Also fails if the WAL is corrupt or has lost
-/// entries, because this member then can't know what it has promised.
+/// Fails if the log has no usable position or no peer is known. Also fails if the WAL is corrupt or
+/// has lost entries, because this member then can't know what it has promised.
 pub(crate) async fn open(
     data_dir: &DataDir,
-    options: WalOptions,
+    votes: &VoteFiles,
     config: &ServerConfig,
     env: &Env,
     corruption: StorageError,
 ) -> Result<LostState, StartError> {
-    let opened = Wal::open_without_checkpoint(env.disk.clone(), &data_dir.wal_dir(), options).await;
-    let (wal, log, base) = opened?;
+    let replayed = replay_without_checkpoint(&*env.disk, &data_dir.wal_dir()).await?;
+    votes.check_end(&replayed)?;
     let readable = readable_manifests(data_dir).await?;
 
     // Exclude checkpoints that were installed from a snapshot, because they were not derived from
     // this member's log.
     let own: Vec<Position> =
         readable.iter().filter(|found| !found.installed).map(applied_position).collect();
-    check_end(&wal, &own, data_dir)?;
-    let Some(position) = position(base, &log, &own) else { return Err(corruption.into()) };
+    check_end(replayed.last_index, &own, data_dir)?;
+
+    let base = replayed.base;
+    let wal_dir = data_dir.wal_dir();
+    let opened = Wal::from_replayed(env.disk.clone(), &wal_dir, config.wal_options(), replayed);
+    let (wal, log) = opened.await?;
+
+    // The errors below must not start a WAL repair, which would replace this intact log.
+    let Some(position) = position(base, &log, &own) else {
+        return Err(StartError::Config(corruption.to_string()));
+    };
 
     let members = members(&readable, &log, config, env).await?;
     let own_id = log.metadata.member_id;
     if !members.iter().any(|member| member.id != own_id) {
-        return Err(unrepairable_error(corruption).into());
+        return Err(StartError::Config(unrepairable_error(corruption).to_string()));
     }
 
     tracing::error!(
@@ -84,12 +95,11 @@ fn applied_position(manifest: &Manifest) -> Position {
 
 /// Checks that the log reaches at least as far as the checkpoints that were made from it. Otherwise
 /// it has lost entries, and perhaps a vote.
-fn check_end(wal: &Wal, own: &[Position], data_dir: &DataDir) -> Result<(), StorageError> {
+fn check_end(last: u64, own: &[Position], data_dir: &DataDir) -> Result<(), StorageError> {
     let highest_index = own.iter().map(|position| position.index).max().unwrap_or(0);
-    if wal.last_index() >= highest_index {
+    if last >= highest_index {
         return Ok(());
     }
-    let last = wal.last_index();
     let detail = format!("a checkpoint reaches index {highest_index}, but the log ends at {last}");
     Err(StorageError::missing(&data_dir.wal_dir(), detail))
 }

@@ -25,7 +25,7 @@ use detcd_storage::checkpoint::{Checkpoint, NextNumbers, next_numbers};
 use detcd_storage::manifest::Manifest;
 use detcd_storage::{
     DataDir, FIRST_TERM, SetAside, StorageError, Vote, VoteFiles, Wal, WalBatch, WalMetadata,
-    WalOptions, WalState, checkpoint, manifest,
+    WalState, checkpoint, manifest,
 };
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -194,7 +194,7 @@ async fn open_or_repair(
         let opened = if repairs == 0 {
             open_or_create(data_dir, votes, config, env).await
         } else {
-            open(data_dir, config, env).await.map(|found| (found, Vec::new()))
+            open(data_dir, votes, config, env).await.map(|found| (found, Vec::new()))
         };
         match opened {
             Err(StartError::Storage(damage)) if damage.is_corruption() && repairs < REPAIRS_MAX => {
@@ -221,20 +221,22 @@ async fn open_or_create(
         create_log(config, env, &data_dir.wal_dir(), votes).await?
     };
 
-    let found = open(data_dir, config, env).await?;
-    votes.check_end(&found.wal)?;
-    Ok((found, remotes))
+    Ok((open(data_dir, votes, config, env).await?, remotes))
 }
 
 /// Opens the newest state and the log after it, or the log alone if no checkpoint is intact.
-async fn open(data_dir: &DataDir, config: &ServerConfig, env: &Env) -> Result<Found, StartError> {
-    let options = config.wal_options();
-    match newest_state(data_dir, options, config, env).await {
+async fn open(
+    data_dir: &DataDir,
+    votes: &VoteFiles,
+    config: &ServerConfig,
+    env: &Env,
+) -> Result<Found, StartError> {
+    match newest_state(data_dir, votes, config, env).await {
         // `--force-new-cluster` requires an intact local state.
         Err(StartError::Storage(corruption @ StorageError::Corrupt { .. }))
             if !config.force_new_cluster =>
         {
-            lost_state::open(data_dir, options, config, env, corruption)
+            lost_state::open(data_dir, votes, config, env, corruption)
                 .await
                 .map(Found::without_state)
         }
@@ -368,7 +370,7 @@ impl Found {
 /// as long as the log reaches back to it without a gap.
 async fn newest_state(
     data_dir: &DataDir,
-    options: WalOptions,
+    votes: &VoteFiles,
     config: &ServerConfig,
     env: &Env,
 ) -> Result<Found, StartError> {
@@ -376,7 +378,7 @@ async fn newest_state(
     let mut before = u64::MAX;
     let mut corrupt: Option<StorageError> = None;
     loop {
-        let found = checkpoint::recover_before(data_dir, options, before).await;
+        let found = checkpoint::recover_before(data_dir, votes, config.wal_options(), before).await;
         if matches!(found, Err(StorageError::Missing { .. }))
             && let Some(corruption) = corrupt
         {

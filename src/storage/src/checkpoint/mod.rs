@@ -14,14 +14,15 @@ pub mod manifest;
 use crate::checkpoint::manifest::{KEPT, Manifest};
 use crate::data_dir::DataDir;
 use crate::data_file::{self, DataFile, DataFileMeta};
-use crate::directory::TEMPORARY;
+use crate::directory::{TEMPORARY, mark_damaged};
 use crate::discard::{DiscardReason, discard};
 use crate::error::{IoContext, StorageError};
-use crate::wal::replay::replay_without_checkpoint;
+use crate::vote::VoteFiles;
+use crate::wal::replay::{self, Replayed, replay_without_checkpoint};
 use crate::wal::segment::WalMetadata;
 use crate::wal::{Wal, WalOptions, WalState};
 use detcd_env::Disk;
-use detcd_raft::HardState;
+use detcd_raft::{HardState, Loss};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -91,9 +92,11 @@ pub struct Recovery {
 ///
 /// # Errors
 /// Fails on an I/O error or a newer file format, or if the log is corrupt, does not continue a
-/// valid checkpoint, or belongs to a different member than the checkpoint.
+/// valid checkpoint, ends earlier than the vote files record, or belongs to a different member than
+/// the checkpoint. The log is then unchanged.
 pub async fn recover(dir: &DataDir, options: WalOptions) -> Result<Recovery, StorageError> {
-    recover_before(dir, options, u64::MAX).await
+    let votes = VoteFiles::open(dir.disk().clone(), &dir.vote_dir()).await?;
+    recover_before(dir, &votes, options, u64::MAX).await
 }
 
 /// Like `recover`, but considers only checkpoints with a sequence number below `before`. Data
@@ -103,6 +106,7 @@ pub async fn recover(dir: &DataDir, options: WalOptions) -> Result<Recovery, Sto
 /// Same as `recover`.
 pub async fn recover_before(
     dir: &DataDir,
+    votes: &VoteFiles,
     options: WalOptions,
     before: u64,
 ) -> Result<Recovery, StorageError> {
@@ -126,8 +130,8 @@ pub async fn recover_before(
                 checkpoint = Some(found);
                 break;
             }
-            // Corruption is permanent, so fall back to the previous checkpoint. A device error or a
-            // newer format is returned instead, because a restart may succeed.
+            // Fall back to the previous checkpoint. Another I/O error or a newer format is returned
+            // instead, because a restart may succeed.
             Err(error) if error.is_corruption() => {
                 notes.push(error.to_string());
                 first_corruption.get_or_insert(error);
@@ -137,33 +141,58 @@ pub async fn recover_before(
     }
 
     let after = checkpoint.as_ref().map_or(0, |found| found.manifest.applied_index);
-    let opened = Wal::open(disk.clone(), &dir.wal_dir(), after, options).await;
-    let (mut wal, mut log) = match (opened, first_corruption) {
-        // Falling back failed, because the WAL lacks the entries that follow the older checkpoint.
-        (Err(StorageError::Missing { .. }), Some(first_corruption)) => {
-            return Err(first_corruption);
-        }
-        // The log is intact, but begins after the newest checkpoint that is left.
-        (Err(StorageError::Missing { detail, .. }), None)
-            if before == u64::MAX
-                && replay_without_checkpoint(&**disk, &dir.wal_dir())
-                    .await
-                    .is_ok_and(|rest| rest.base.index > after) =>
-        {
-            let detail = format!("a manifest or the beginning of the log is missing ({detail})");
-            return Err(StorageError::corrupt(&checkpoint_dir, 0, detail));
-        }
-        (opened, _) => opened?,
-    };
+    let mut replayed = replay_after(dir, after, options, before, first_corruption).await?;
+    votes.check_end(&replayed)?;
+    let mut unfinished_install = None;
+    if let Some(Checkpoint { manifest, .. }) = &checkpoint {
+        check_owner(manifest, &replayed.metadata, &checkpoint_dir)?;
+        unfinished_install = needs_reset(&replayed, manifest, dir)?.then_some(manifest);
+    }
 
-    if let Some(found) = &checkpoint {
-        check_owner(&found.manifest, &log.metadata, &checkpoint_dir)?;
-        let done = finish_install(&mut wal, &mut log, &found.manifest, dir).await?;
-        notes.extend(done);
+    // A crash during a WAL repair leaves old segments that look released, although they may have
+    // the only copy of the entries that the new log lacks.
+    if votes.get().is_some_and(|vote| vote.loss != Loss::None) {
+        let segments = replayed.leftovers.extract_if(.., |path| !replay::is_unfinished(path));
+        mark_damaged(&**disk, &dir.wal_dir(), &segments.collect::<Vec<_>>()).await?;
+    }
+
+    let opened = Wal::from_replayed(disk.clone(), &dir.wal_dir(), options, replayed).await;
+    let (mut wal, mut log) = opened?;
+    if let Some(manifest) = unfinished_install {
+        notes.push(finish_install(&mut wal, &mut log, manifest, dir).await?);
     }
     notes.extend(log.repaired.clone());
 
     Ok(Recovery { checkpoint, wal, log, notes })
+}
+
+/// Reads the log that follows the checkpoint at index `after`, without modifying it.
+/// `first_corruption` is the reason why a newer checkpoint could not be opened.
+async fn replay_after(
+    dir: &DataDir,
+    after: u64,
+    options: WalOptions,
+    before: u64,
+    first_corruption: Option<StorageError>,
+) -> Result<Replayed, StorageError> {
+    let disk = &**dir.disk();
+    let wal_dir = dir.wal_dir();
+    let replayed = replay::read(disk, &wal_dir, Some(after), options.covered_bytes_max).await;
+    match (replayed, first_corruption) {
+        // Falling back failed, because the WAL lacks the entries that follow the older checkpoint.
+        (Err(StorageError::Missing { .. }), Some(first_corruption)) => Err(first_corruption),
+        // The log is intact, but begins after the newest checkpoint that is left.
+        (Err(StorageError::Missing { detail, .. }), None)
+            if before == u64::MAX
+                && replay_without_checkpoint(disk, &wal_dir)
+                    .await
+                    .is_ok_and(|rest| rest.base.index > after) =>
+        {
+            let detail = format!("a manifest or the beginning of the log is missing ({detail})");
+            Err(StorageError::corrupt(&dir.checkpoint_dir(), 0, detail))
+        }
+        (replayed, _) => replayed,
+    }
 }
 
 /// Checks that the manifest and the log belong to the same member of the same cluster.
@@ -180,35 +209,39 @@ fn check_owner(
     Err(StorageError::corrupt(&dir.join(manifest::file_name(manifest.sequence)), 0, detail))
 }
 
-/// Completes a snapshot installation that crashed between storing the manifest and resetting the
-/// log. Such a log does not continue the checkpoint and is discarded.
+/// Whether a snapshot installation crashed between storing the manifest and resetting the log. Such
+/// a log does not continue the checkpoint and must be discarded.
 ///
 /// Only an installed checkpoint allows this. A checkpoint of the member's own state was made from
 /// its log, so a log that does not continue it has lost data, perhaps including a vote.
+fn needs_reset(log: &Replayed, manifest: &Manifest, dir: &DataDir) -> Result<bool, StorageError> {
+    let index = manifest.applied_index;
+    let term = manifest.applied_term;
+
+    let is_behind = log.last_index < index;
+    let has_other_term = log.term_at_checkpoint.is_some_and(|found| found != term);
+    let needs_reset = is_behind || has_other_term;
+    if needs_reset && !manifest.installed {
+        let detail = format!(
+            "the checkpoint reaches index {index} of term {term}, but the log ends at {} with \
+             term {:?}",
+            log.last_index, log.term_at_checkpoint
+        );
+        return Err(StorageError::missing(&dir.wal_dir(), detail));
+    }
+    Ok(needs_reset)
+}
+
+/// Resets the log to continue an installed checkpoint, and returns a note for the operator.
 async fn finish_install(
     wal: &mut Wal,
     log: &mut WalState,
     manifest: &Manifest,
     dir: &DataDir,
-) -> Result<Option<String>, StorageError> {
+) -> Result<String, StorageError> {
     let wal_dir = &dir.wal_dir();
     let index = manifest.applied_index;
     let term = manifest.applied_term;
-
-    let is_behind = wal.last_index() < index;
-    let has_other_term = log.term_at_checkpoint.is_some_and(|found| found != term);
-    if !is_behind && !has_other_term {
-        return Ok(None);
-    }
-    if !manifest.installed {
-        let detail = format!(
-            "the checkpoint reaches index {index} of term {term}, but the log ends at {} with \
-             term {:?}",
-            wal.last_index(),
-            log.term_at_checkpoint
-        );
-        return Err(StorageError::missing(wal_dir, detail));
-    }
 
     // A vote is only valid for its own term.
     let before = log.hard_state;
@@ -227,7 +260,7 @@ async fn finish_install(
     log.hard_state = hard_state;
     log.entries.clear();
     log.term_at_checkpoint = Some(term);
-    Ok(Some(format!("finished installing the snapshot at index {index}, term {term}")))
+    Ok(format!("finished installing the snapshot at index {index}, term {term}"))
 }
 
 /// The next free numbers for a manifest and a data file of this member.
@@ -306,7 +339,7 @@ pub struct CleanedUp {
     /// checkpoint. It is 0 until there is an older checkpoint to fall back on, because the whole
     /// WAL is needed until then.
     pub releasable: u64,
-    /// The sequence numbers of the manifests that are kept, newest first.
+    /// The sequence numbers of the intact manifests that are kept, newest first.
     pub manifests: Vec<u64>,
     /// The total size of the data files that only the older kept manifest names.
     pub superseded_bytes: u64,
@@ -315,6 +348,9 @@ pub struct CleanedUp {
 /// Removes all but the newest [`KEPT`] manifests, and any data files that those do not reference.
 /// Must be called after storing a manifest. `in_use` protects files needed by a snapshot
 /// installation or an unfinished checkpoint.
+///
+/// A read error may be temporary, so an unreadable manifest is removed only once there are [`KEPT`]
+/// newer intact ones. Until then no data file is removed, because it may reference any of them.
 ///
 /// # Errors
 /// Fails on an I/O error or a manifest in a newer format.
@@ -325,10 +361,11 @@ pub async fn clean_up(
 ) -> Result<CleanedUp, StorageError> {
     let mut kept = Vec::new();
     let mut obsolete = Vec::new();
+    let mut keeps_unreadable = false;
     for sequence in Manifest::sequences(disk, dir).await? {
         match load_without_sections(disk, dir, sequence).await {
             Ok(manifest) if kept.len() < KEPT => kept.push(manifest),
-            // A corrupt manifest cannot serve as a fallback.
+            Err(StorageError::Corrupt { .. }) if kept.len() < KEPT => keeps_unreadable = true,
             Ok(_) | Err(StorageError::Corrupt { .. }) => {
                 obsolete.push(manifest::file_name(sequence))
             }
@@ -338,7 +375,10 @@ pub async fn clean_up(
 
     // Remove the manifests first, durably, so that no manifest is left without its data files.
     remove_all(disk, dir, &obsolete).await?;
-    let removed = obsolete.len() + remove_data_files(disk, dir, &kept, in_use).await?;
+    let mut removed = obsolete.len();
+    if !keeps_unreadable {
+        removed += remove_data_files(disk, dir, &kept, in_use).await?;
+    }
 
     let oldest_index = kept.iter().map(|manifest| manifest.applied_index).min().unwrap_or(0);
     Ok(CleanedUp {
@@ -367,8 +407,8 @@ fn superseded_bytes(manifests: &[Manifest]) -> u64 {
     older_files.filter(|file| !current_ids.contains(&file.id)).map(|file| file.bytes).sum()
 }
 
-/// Removes data files that are neither `in_use` nor referenced by an intact manifest, such as those
-/// left by an interrupted transfer.
+/// Removes data files that are neither `in_use` nor referenced by a manifest, such as those left by
+/// an interrupted transfer. Removes nothing if a manifest is unreadable.
 ///
 /// # Errors
 /// Fails on an I/O error or a manifest in a newer format.
@@ -381,7 +421,7 @@ pub async fn remove_leftovers(
     for sequence in Manifest::sequences(disk, dir).await? {
         match load_without_sections(disk, dir, sequence).await {
             Ok(manifest) => intact.push(manifest),
-            Err(StorageError::Corrupt { .. }) => {}
+            Err(StorageError::Corrupt { .. }) => return Ok(()),
             Err(error) => return Err(error),
         }
     }

@@ -15,9 +15,9 @@ use crate::checkpoint::Checkpoint;
 use crate::checkpoint::manifest::{self, Manifest};
 use crate::data_dir::DataDir;
 use crate::data_file::receiver::verify_file;
-use crate::directory::{DAMAGED, has_damaged};
+use crate::directory::{DAMAGED, has_damaged, mark_damaged};
 use crate::discard::{DiscardReason, discard};
-use crate::error::{IoContext, StorageError, is_bad_inode};
+use crate::error::{IoContext, StorageError};
 use crate::salvage::scan::{Part, Scan, Scanned};
 use crate::set_aside::SetAside;
 use crate::vote::{Vote, VoteFiles};
@@ -108,6 +108,7 @@ impl Salvage {
             scan_wal(dir, names, metadata, checkpoint.as_ref()).await?;
         damage.extend(gaps);
         replaced.extend(names.iter().map(|name| wal_dir.join(name.file_name())));
+        log.drop_overwritten();
         let mut loss = log.loss();
 
         // Either of the two terms may be the wrong one, so drop both entries. The log's last term
@@ -136,10 +137,12 @@ impl Salvage {
         }
 
         // Without vote files, the vote must come from the log. If vote files once existed, they may
-        // also have recorded an earlier loss.
+        // also have recorded an earlier loss. A log that a repair has cut short may list only one
+        // voter because it lacks the others.
         damage.extend(votes.corruption().map(|error| error.summary()));
-        let had_vote_files = votes.corruption().is_some() || has_damaged(disk, &wal_dir).await;
-        if vote.is_none() && (!log.has_vote || (had_vote_files && !is_known_sole_voter)) {
+        let may_hide_a_loss = has_damaged(disk, &wal_dir).await
+            || (votes.corruption().is_some() && !is_known_sole_voter);
+        if vote.is_none() && (!log.has_vote || may_hide_a_loss) {
             loss = Loss::Unknown;
         }
 
@@ -265,20 +268,6 @@ async fn scan_wal(
     // Entries after a gap are not kept, but they may show that a newer release wrote the WAL.
     dir.check_supported(&readable.entries)?;
     Ok((log, scanned))
-}
-
-/// Durably renames files to `*.damaged`, skipping any with a corrupt inode, which can't be renamed.
-async fn mark_damaged(disk: &dyn Disk, dir: &Path, paths: &[PathBuf]) -> Result<(), StorageError> {
-    for path in paths {
-        let mut target = path.clone().into_os_string();
-        target.push(DAMAGED);
-        if let Err(error) = disk.rename(path, Path::new(&target)).await
-            && !is_bad_inode(&error)
-        {
-            return Err(StorageError::io(path, "renaming", error));
-        }
-    }
-    disk.sync_dir(dir).await.context(dir, "syncing")
 }
 
 /// The result of verifying checkpoints from newest to oldest until an intact one is found.
@@ -477,6 +466,17 @@ impl Log {
             Continuity::Beginning | Continuity::Continues | Continuity::Broken => {
                 self.continuity = Continuity::Broken
             }
+        }
+    }
+
+    /// Drops entries of a later term than the log's last one, which a gap must have overwritten.
+    /// They would make the log look more up to date than it was.
+    fn drop_overwritten(&mut self) {
+        if let Some(last) = self.last
+            && self.continuity == Continuity::Broken
+        {
+            self.entries.retain(|entry| entry.term <= last.term);
+            self.commit = self.commit.min(self.end().index);
         }
     }
 

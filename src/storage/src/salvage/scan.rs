@@ -4,7 +4,9 @@
 use crate::error::StorageError;
 use crate::wal::frame::{self, BatchPosition, BatchRead, ExpectedBatch, Record};
 use crate::wal::replay::classify_end;
-use crate::wal::segment::{self, HEADER_BYTES, SegmentHeader, SegmentName, WalMetadata};
+use crate::wal::segment::{
+    self, DamagedSegment, HEADER_BYTES, SegmentHeader, SegmentName, WalMetadata,
+};
 use detcd_env::Disk;
 use std::path::{Path, PathBuf};
 
@@ -61,15 +63,22 @@ impl<F: FnMut(Part)> Scan<F> {
         let mut scan = Scan { metadata, visit, expected: None, end: None, damage: Vec::new() };
         let mut end = (0, 0);
         for (position, (name, path)) in files.iter().enumerate() {
-            let bytes = segment::read_damaged(disk, path).await?;
+            let segment = segment::read_damaged(disk, path).await?;
             let is_last = position + 1 == files.len();
-            end = (name.sequence, scan.segment(path, *name, &bytes, is_last));
+            end = (name.sequence, scan.segment(path, *name, &segment, is_last));
         }
         Ok(Scanned { damage: scan.damage, end })
     }
 
     /// Scans one segment. Returns the offset at which its last intact batch ends.
-    fn segment(&mut self, path: &Path, name: SegmentName, bytes: &[u8], is_last: bool) -> u64 {
+    fn segment(
+        &mut self,
+        path: &Path,
+        name: SegmentName,
+        segment: &DamagedSegment,
+        is_last: bool,
+    ) -> u64 {
+        let bytes = &segment.bytes;
         let WalMetadata { cluster_id, member_id } = self.metadata;
         let position =
             BatchPosition { cluster_id, member_id, segment: name.sequence, offset: HEADER_BYTES };
@@ -112,7 +121,7 @@ impl<F: FnMut(Part)> Scan<F> {
         }
 
         // Other gaps are detected when the next intact batch or header does not match `expected`.
-        if is_last && !(is_usable && self.is_end_of_log(path, bytes, end)) {
+        if is_last && !(is_usable && self.is_end_of_log(path, segment, end)) {
             self.report_gap("the end of the log");
         } else if !is_usable && self.expected.is_none() {
             self.report_gap(&format!("the end of {}", path.display()));
@@ -121,7 +130,13 @@ impl<F: FnMut(Part)> Scan<F> {
     }
 
     /// Whether only zeros or a torn batch follow `end`, so that no durable batch is lost there.
-    fn is_end_of_log(&self, path: &Path, bytes: &[u8], end: BatchPosition) -> bool {
+    fn is_end_of_log(&self, path: &Path, segment: &DamagedSegment, end: BatchPosition) -> bool {
+        // A torn write leaves zeros, not read errors, and an unreadable block may hold any batch.
+        if segment.unreadable_end > end.offset {
+            return false;
+        }
+
+        let bytes = &segment.bytes;
         let Some(expected) = self.expected else { return false };
         let corruption = match frame::read_batch(bytes, end, expected) {
             BatchRead::Corruption(corruption) => Some(corruption),

@@ -42,7 +42,7 @@ use crate::directory;
 use crate::discard::{DiscardReason, discard};
 use crate::error::{IoContext, StorageError, is_full};
 use crate::wal::frame::{BatchPosition, BatchWriter, ExpectedBatch};
-use crate::wal::replay::{Base, Replayed};
+use crate::wal::replay::Replayed;
 use crate::wal::segment::{Extent, HEADER_BYTES, SegmentHeader, SegmentName, WalMetadata};
 use bytes::BytesMut;
 use detcd_env::Threshold;
@@ -383,6 +383,16 @@ impl Wal {
         Ok(names.iter().any(|name| SegmentName::parse(name).is_some()))
     }
 
+    /// The member that the WAL in `dir` belongs to, or `None` if no segment header is intact.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory can't be listed, or a segment is in a later format.
+    pub async fn owner(disk: &dyn Disk, dir: &Path) -> Result<Option<WalMetadata>, StorageError> {
+        let names = segment::names(disk, dir).await?;
+        Ok(segment::owners(disk, dir, &names).await?.pop())
+    }
+
     /// Reads the WAL and prepares it for appending. `after` is the checkpoint index. Entries up to
     /// that index are not returned, and the log must start no later than `after + 1`.
     ///
@@ -399,25 +409,13 @@ impl Wal {
         Wal::from_replayed(disk, dir, options, replayed).await
     }
 
-    /// Like `open`, for when no checkpoint is readable. Returns all entries and the position that
-    /// precedes them.
+    /// Repairs the end of a replayed log, and opens it for appending. This destroys the evidence of
+    /// a lost tail, so first check that the log is as long as other files say.
     ///
     /// # Errors
     ///
-    /// Fails like `replay_without_checkpoint`, or if the WAL's tail can't be repaired.
-    pub async fn open_without_checkpoint(
-        disk: Arc<dyn Disk>,
-        dir: &Path,
-        options: WalOptions,
-    ) -> Result<(Wal, WalState, Base), StorageError> {
-        let replayed = replay::replay_without_checkpoint(&*disk, dir).await?;
-        let base = replayed.base;
-        let (wal, state) = Wal::from_replayed(disk, dir, options, replayed).await?;
-        Ok((wal, state, base))
-    }
-
-    /// Repairs the end of a replayed log, and opens it for appending.
-    async fn from_replayed(
+    /// Fails if the WAL's tail can't be repaired.
+    pub async fn from_replayed(
         disk: Arc<dyn Disk>,
         dir: &Path,
         options: WalOptions,

@@ -52,6 +52,14 @@ pub struct Replayed {
     pub repaired: Option<String>,
 }
 
+impl Replayed {
+    /// The last segment and the end of its last batch, as in `Wal::end`.
+    pub(crate) fn end(&self) -> (u64, u64) {
+        let (name, _) = self.segments.back().expect("a log has at least one segment");
+        (name.sequence, self.tail.offset)
+    }
+}
+
 /// The position preceding a log's first entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Base {
@@ -86,7 +94,7 @@ pub async fn replay_without_checkpoint(
 /// Replays all segments in order. If `checkpoint` gives the checkpoint's index, the log must
 /// continue from there without a gap, and up to `covered_bytes_max` of the entries before it are
 /// returned too.
-pub(super) async fn read(
+pub(crate) async fn read(
     disk: &dyn Disk,
     dir: &Path,
     checkpoint: Option<u64>,
@@ -163,7 +171,7 @@ pub(crate) async fn find_segments(
     Ok((names, leftovers))
 }
 
-fn is_unfinished(path: &Path) -> bool {
+pub(crate) fn is_unfinished(path: &Path) -> bool {
     path.to_string_lossy().ends_with(TEMPORARY)
 }
 

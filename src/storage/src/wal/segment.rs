@@ -300,28 +300,43 @@ pub(crate) async fn owners(
     Ok(owners)
 }
 
-/// The bytes of a segment that may be damaged. Blocks that can't be read are filled with ones,
-/// because zeros would look like a torn write.
-pub(crate) async fn read_damaged(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, StorageError> {
+/// The contents of a segment that may be damaged.
+#[derive(Default)]
+pub(crate) struct DamagedSegment {
+    /// Blocks that can't be read are filled with ones.
+    pub(crate) bytes: Vec<u8>,
+    /// The end of the last such block, or 0.
+    pub(crate) unreadable_end: u64,
+}
+
+/// Reads whatever is readable of a segment.
+pub(crate) async fn read_damaged(
+    disk: &dyn Disk,
+    path: &Path,
+) -> Result<DamagedSegment, StorageError> {
     let opened = async {
         let file = disk.open_to_read(path).await?;
         io::Result::Ok((file.len().await?, file))
     };
     let (length, file) = match opened.await.read_context(path, 0) {
         Ok(opened) => opened,
-        Err(error) if error.is_corruption() => return Ok(Vec::new()),
+        Err(error) if error.is_corruption() => return Ok(DamagedSegment::default()),
         Err(error) => return Err(error),
     };
 
+    let mut unreadable_end = 0;
     let mut bytes = vec![0; usize::try_from(length).expect("a segment fits in memory")];
     for (i, block) in bytes.chunks_mut(BLOCK_BYTES).enumerate() {
         match file.read_at((i * BLOCK_BYTES) as u64, block).await.read_context(path, 0) {
             Ok(()) => {}
-            Err(error) if error.is_corruption() => block.fill(u8::MAX),
+            Err(error) if error.is_corruption() => {
+                block.fill(u8::MAX);
+                unreadable_end = (i * BLOCK_BYTES + block.len()) as u64;
+            }
             Err(error) => return Err(error),
         }
     }
-    Ok(bytes)
+    Ok(DamagedSegment { bytes, unreadable_end })
 }
 
 /// The durable prefix of a segment. It is immutable, so a scrub can read it at any time.
