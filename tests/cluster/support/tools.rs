@@ -3,13 +3,21 @@
 use super::client::{put, wait_writable};
 use super::timeouts::TIMEOUT;
 use crate::binary;
-use harness::{Cluster, Run, detcdctl, detcdutl};
+use harness::{Cluster, Member, Run, detcdctl, detcdutl};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Runs a `detcdctl` command that must succeed, and returns its output.
 pub(crate) fn ctl(url: &str, words: &str) -> String {
     detcdctl(url).arg("--command-timeout=60s").args(words.split(' ')).run_ok()
+}
+
+/// The `member rejoin` command for `member`, through the member at `url`.
+pub(crate) fn rejoin(url: &str, member: &Member) -> Command {
+    let mut command = detcdctl(url);
+    command.args(["--command-timeout=60s", "member", "rejoin", "--peer-urls", &member.peer_url]);
+    command.arg("--data-dir").arg(&member.dir);
+    command
 }
 
 /// Runs `detcdutl salvage`, which must succeed, and returns its report.

@@ -4,7 +4,7 @@
 
 mod check_config;
 mod display_value;
-mod move_aside;
+pub(crate) mod move_aside;
 mod read_only_disk;
 mod salvage;
 mod set_aside;

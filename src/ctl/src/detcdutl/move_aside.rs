@@ -2,10 +2,13 @@
 
 use crate::detcdutl::read_only_disk::ReadOnlyDisk;
 use detcd_env::RealDisk;
-use detcd_storage::{StorageError, Wal, wal_location};
+use detcd_storage::{
+    FIRST_SEGMENT_BYTES, StorageError, VoteFiles, Wal, WalMetadata, WalOptions, wal_location,
+};
 use std::io;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Move a stopped member's data into set-aside/, so that the member can rejoin or be restored.
 #[derive(clap::Args)]
@@ -18,51 +21,124 @@ pub(crate) struct MoveAside {
     wal_dir: Option<PathBuf>,
 }
 
+/// The locks of a data directory and its WAL directory. No member can start while they are held.
+pub(crate) type Locks = [Box<dyn Send + Sync>; 2];
+
 /// Moves a stopped member's data and log into `set-aside/`, and prints where they are.
 pub(crate) async fn move_aside(args: &MoveAside) -> Result<(), StorageError> {
-    let disk = RealDisk::blocking();
-    let root = &args.data_dir;
-    let member = absolute(&root.join("member"))?;
-    let wal_dir = match &args.wal_dir {
-        Some(dir) => absolute(dir)?,
-        None => member.join("wal"),
-    };
-
-    // Move only an explicitly specified WAL, and never leave one behind. Skip the check if
-    // `wal.location` is unreadable, because the member must still be able to start over.
-    if wal_location::find(&disk, &member).await.is_ok() {
-        wal_location::choose(&disk, &member, Some(&wal_dir)).await?;
-    }
+    let _locks = args.lock().await?;
 
     // Missing data is not an error, because the runbooks run this on every member, even one with a
     // new disk.
-    if !Wal::exists(&disk, &wal_dir).await? && !member.exists() {
-        println!("{} has no data. Nothing was moved.", root.display());
+    if !args.has_data().await? {
+        println!("{} has no data. Nothing was moved.", args.data_dir.display());
         if args.wal_dir.is_none() {
             println!("If this member has a --wal-dir, run this again with that flag.");
         }
         return Ok(());
     }
+    args.move_files().await
+}
 
-    let _locks = [lock(root).await?, lock(&wal_dir).await?];
-    let is_outside = wal_dir.exists() && !wal_dir.starts_with(&member);
-    let outside = is_outside.then_some(wal_dir.as_path());
-    let moved = detcd_storage::move_aside(&disk, root, outside).await?;
+impl MoveAside {
+    /// Locks both directories.
+    ///
+    /// # Errors
+    /// Fails if a process is using one of them, or if the member's WAL is in another directory.
+    pub(crate) async fn lock(&self) -> Result<Locks, StorageError> {
+        let disk = RealDisk::blocking();
+        let member = self.member_dir()?;
+        let wal_dir = self.wal_dir()?;
 
-    println!("The data is now in {}.", moved.data_dir.display());
-    if let Some(dir) = &moved.wal_dir {
-        println!("The WAL is now in {}.", dir.display());
+        // Move only an explicitly specified WAL, and never leave one behind. Skip the check if
+        // `wal.location` is unreadable, because the member must still be able to start over.
+        if wal_location::find(&disk, &member).await.is_ok() {
+            wal_location::choose(&disk, &member, Some(&wal_dir)).await?;
+        }
+        Ok([lock(&self.data_dir).await?, lock(&wal_dir).await?])
     }
 
-    let mut owned = restore_owner(root, &moved.data_dir);
-    if let Some(dir) = &moved.wal_dir {
-        let location = moved.data_dir.join("member/wal.location");
-        owned = owned.and(restore_owner(&wal_dir, dir)).and(restore_owner(root, &location));
+    /// The IDs in the member's WAL or vote files, or `None` if none of them is readable.
+    pub(crate) async fn owner(&self) -> Option<WalMetadata> {
+        if let Ok(Some(owner)) = Wal::owner(&ReadOnlyDisk::default(), &self.wal_dir().ok()?).await {
+            return Some(owner);
+        }
+
+        for dir in [self.wal_dir().ok()?, self.member_dir().ok()?] {
+            let votes = VoteFiles::open(Arc::new(ReadOnlyDisk::default()), &dir).await.ok()?;
+            if let Some(vote) = votes.get() {
+                return Some(vote.metadata);
+            }
+        }
+        None
     }
-    if let Err(error) = owned {
-        eprintln!("Warning: the new directories are not owned by the member's user: {error}");
+
+    /// Moves any old data aside, and creates an empty log for the member in `metadata`. That member
+    /// then starts with any `--initial-cluster` settings, and gets its data from the leader.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(crate) async fn start_over(
+        &self,
+        metadata: WalMetadata,
+        _locks: Locks,
+    ) -> Result<(), StorageError> {
+        if self.has_data().await? {
+            self.move_files().await?;
+        }
+
+        let wal_dir = self.wal_dir()?;
+        let top = wal_dir.ancestors().find(|dir| dir.exists()).expect("the root directory exists");
+        let options =
+            WalOptions { first_segment_bytes: FIRST_SEGMENT_BYTES, ..WalOptions::default() };
+        let wal = Wal::create(Arc::new(RealDisk::blocking()), &wal_dir, metadata, options).await?;
+        for segment in wal.extents() {
+            let owned = restore_owner(top, &segment.path);
+            owned
+                .map_err(|error| StorageError::io(&segment.path, "changing the owner of", error))?;
+        }
+        Ok(())
     }
-    Ok(())
+
+    fn member_dir(&self) -> Result<PathBuf, StorageError> {
+        absolute(&self.data_dir.join("member"))
+    }
+
+    fn wal_dir(&self) -> Result<PathBuf, StorageError> {
+        match &self.wal_dir {
+            Some(dir) => absolute(dir),
+            None => Ok(self.member_dir()?.join("wal")),
+        }
+    }
+
+    async fn has_data(&self) -> Result<bool, StorageError> {
+        let has_wal = Wal::exists(&RealDisk::blocking(), &self.wal_dir()?).await?;
+        Ok(has_wal || self.member_dir()?.exists())
+    }
+
+    /// Moves the files, and prints where they are. The caller holds the locks.
+    async fn move_files(&self) -> Result<(), StorageError> {
+        let root = &self.data_dir;
+        let wal_dir = self.wal_dir()?;
+        let is_outside = wal_dir.exists() && !wal_dir.starts_with(self.member_dir()?);
+        let outside = is_outside.then_some(wal_dir.as_path());
+        let moved = detcd_storage::move_aside(&RealDisk::blocking(), root, outside).await?;
+
+        println!("The data is now in {}.", moved.data_dir.display());
+        if let Some(dir) = &moved.wal_dir {
+            println!("The WAL is now in {}.", dir.display());
+        }
+
+        let mut owned = restore_owner(root, &moved.data_dir);
+        if let Some(dir) = &moved.wal_dir {
+            let location = moved.data_dir.join("member/wal.location");
+            owned = owned.and(restore_owner(&wal_dir, dir)).and(restore_owner(root, &location));
+        }
+        if let Err(error) = owned {
+            eprintln!("Warning: the new directories are not owned by the member's user: {error}");
+        }
+        Ok(())
+    }
 }
 
 fn absolute(path: &Path) -> Result<PathBuf, StorageError> {

@@ -10,7 +10,7 @@ DATA=$(sed -n 's/^data-dir: \///p' "$SOURCE/packaging/detcd.yaml")
 
 # Runs a command with the variables of a machine.
 on() { # on N COMMAND...
-  local NAME=m$1 PEER_URL=http://127.0.0.$1:2380 CLIENT_URL=http://127.0.0.$1:2379
+  local -x NAME=m$1 PEER_URL=http://127.0.0.$1:2380 CLIENT_URL=http://127.0.0.$1:2379
   "${@:2}"
 }
 
@@ -38,6 +38,14 @@ systemctl() { # systemctl start|stop|kill [--no-block] UNIT
     *) false ;;
   esac
 }
+
+# `member rejoin` runs systemctl as a program. That does not wait, because a learner serves no reads.
+mkdir bin
+printf '#!/bin/bash\nsystemctl $1 --no-block $2\n' > bin/systemctl
+chmod +x bin/systemctl
+PATH=$PWD/bin:$PATH
+export SOURCE
+export -f systemctl relocate
 
 end_process() { # end_process SIGNAL
   if [ -e $NAME/pid ]; then

@@ -3,6 +3,7 @@
 use crate::backups::table::table;
 use crate::detcdctl::args::{exactly, parse_member_id};
 use crate::detcdctl::commands::keys::is_serializable;
+use crate::detcdctl::commands::rejoin::{Rejoin, rejoin};
 use crate::detcdctl::failure::cause::BadArgument;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
@@ -67,6 +68,8 @@ pub(crate) enum Members {
         #[arg(hide = true)]
         words: Vec<String>,
     },
+    /// Replace this machine's stopped member with a new one, and set its old data aside.
+    Rejoin(Rejoin),
 }
 
 /// Transfer leadership to another member.
@@ -119,6 +122,10 @@ pub(crate) async fn member(args: Members, options: &Options) -> Result<()> {
         Members::List { consistency } => list(&consistency, options).await?,
         Members::Add { words, peer_urls, learner } => {
             add(&words, &peer_urls, learner, options).await?
+        }
+        Members::Rejoin(args) => {
+            let peer_urls = split_urls(&args.peer_urls)?;
+            rejoin(args, peer_urls, options).await?;
         }
         Members::Remove { words } => {
             let id = member_id(words)?;

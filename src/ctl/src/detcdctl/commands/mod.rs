@@ -10,6 +10,7 @@ pub(crate) mod keys;
 pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod mirror;
+mod rejoin;
 pub(crate) mod snapshot;
 pub(crate) mod txn;
 pub(crate) mod usage;

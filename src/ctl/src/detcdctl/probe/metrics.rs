@@ -53,6 +53,13 @@ impl Metrics {
         self.values(name).map(|(_, value)| value).reduce(|sum, value| sum + value)
     }
 
+    /// Whether the member with this ID responded to this member's last request at its peer URLs.
+    pub(crate) fn reaches_peer(&self, id: u64) -> bool {
+        let label = format!("Remote=\"{id:x}\"");
+        let mut peers = self.values("etcd_network_active_peers");
+        peers.any(|(labels, value)| labels.contains(&label) && value > 0.0)
+    }
+
     /// Like `value`, with 0 for a metric that the member does not have.
     pub(crate) fn value_or_zero(&self, name: &str) -> f64 {
         self.value(name).unwrap_or(0.0)
