@@ -17,7 +17,7 @@ groups:
       - alert: etcdInsufficientMembers
         expr: |
           sum by (job) (
-            (0 * (detcd_member_state{job=~".*(etcd|detcd).*",state=~"starting|recovering|disk-full"} == 1) or on (job, instance) up{job=~".*(etcd|detcd).*"})
+            (0 * (detcd_member_state{job=~".*(etcd|detcd).*",state=~"starting|disk-full"} == 1) or on (job, instance) up{job=~".*(etcd|detcd).*"})
             unless on (job, instance) last_over_time(etcd_server_is_learner{job=~".*(etcd|detcd).*"}[1d]) == 1
           ) <= count by (job) (
             up{job=~".*(etcd|detcd).*"}

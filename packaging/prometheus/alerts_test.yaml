@@ -27,13 +27,13 @@ tests:
       - eval_time: 3m
         expr: count(ALERTS{alertname="etcdInsufficientMembers",alertstate="firing"}) or vector(0)
         exp_samples: [{value: 1}]
-  - name: etcdInsufficientMembers does not count on a recovering voter
+  - name: etcdInsufficientMembers does not count on a starting voter
     interval: 1m
     input_series:
       - {series: 'up{job="detcd",instance="m1"}', values: '1x60'}
       - {series: 'up{job="detcd",instance="m2"}', values: '1x60'}
       - {series: 'up{job="detcd",instance="m3"}', values: '0x60'}
-      - {series: 'detcd_member_state{job="detcd",instance="m2",state="recovering"}', values: '1x60'}
+      - {series: 'detcd_member_state{job="detcd",instance="m2",state="starting"}', values: '1x60'}
     promql_expr_test:
       - eval_time: 20m
         expr: count(ALERTS{alertname="etcdInsufficientMembers",alertstate="firing"}) or vector(0)
@@ -56,7 +56,7 @@ tests:
       - {series: 'up{job="detcd",instance="m2"}', values: '1x60'}
       - {series: 'up{job="detcd",instance="m3"}', values: '0x60'}
       - {series: 'up{job="detcd",instance="m4"}', values: '0x60'}
-      - {series: 'detcd_member_state{job="detcd",instance="m2",state="recovering"}', values: '0x60'}
+      - {series: 'detcd_member_state{job="detcd",instance="m2",state="starting"}', values: '0x60'}
       - {series: 'etcd_server_is_learner{job="detcd",instance="m4"}', values: '1 stale'}
     promql_expr_test:
       - eval_time: 20m

@@ -84,7 +84,7 @@ pub enum Guarantee {
     NoSpuriousAlarm,
     /// A member reclaims unused disk space without needing further writes.
     SpaceReclaimed,
-    /// A member whose disk was rolled back does not count toward quorum until it has recovered.
+    /// A member whose disk was rolled back halts once its leader proves that, and can be replaced.
     RollbackRecovery,
     /// Even if a majority has lost data, no repair deletes what is still readable.
     RepairKeepsData,

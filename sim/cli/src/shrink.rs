@@ -317,6 +317,7 @@ fn corrupts_minority_only(plan: &Plan) -> bool {
 fn corrupted_target(fault: &Fault) -> Option<Target> {
     match fault {
         Fault::BitRot { target, .. }
+        | Fault::ReadError { target, .. }
         | Fault::CorruptWal { target, .. }
         | Fault::CorruptDataFile { target, .. }
         | Fault::CorruptStoredValue { target, .. }

@@ -353,6 +353,13 @@ pub enum Fault {
         target: Target,
         down_ms: u64,
     },
+    /// The power fails, and `per_mille` of the target's reads fail during its next start. Its files
+    /// are intact, so it must work after another start.
+    ReadError {
+        target: Target,
+        per_mille: u64,
+        down_ms: u64,
+    },
     /// Corrupts a WAL segment or vote file with a bit flip, a bad sector or a zeroed block, or
     /// truncates or deletes it. Without `down_ms`, the target keeps running.
     CorruptWal {
@@ -556,6 +563,7 @@ impl Fault {
             Fault::FsyncDataLoss { .. } => "fsync-data-loss",
             Fault::NoSpace { .. } => "no-space",
             Fault::BitRot { .. } => "bit-rot",
+            Fault::ReadError { .. } => "read-error",
             Fault::CorruptWal { .. } => "corrupt-wal",
             Fault::MisdirectedWrite { .. } => "misdirected-write",
             Fault::CorruptMemory { .. } => "corrupt-memory",

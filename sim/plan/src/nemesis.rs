@@ -137,9 +137,10 @@ const ADDED_MEMBERS_MAX: usize = 4;
 const MEMORY_CORRUPTION: [Class; 1] =
     [Class { name: "corrupt-memory", generate: corrupt_memory, per_ten_seconds: 1 }];
 
-const DISK_CORRUPTION: [Class; 9] = [
+const DISK_CORRUPTION: [Class; 10] = [
     Class { name: "corrupt-wal", generate: corrupt_wal, per_ten_seconds: 3 },
     Class { name: "bit-rot", generate: bit_rot, per_ten_seconds: 1 },
+    Class { name: "read-error", generate: read_error, per_ten_seconds: 2 },
     Class { name: "corrupt-data-file", generate: corrupt_data_file, per_ten_seconds: 2 },
     Class { name: "corrupt-stored-value", generate: corrupt_stored_value, per_ten_seconds: 2 },
     Class {
@@ -174,7 +175,7 @@ const COMMON: [&str; 8] = [
 ];
 
 /// Classes excluded from single-member clusters.
-const NEED_SEVERAL_MEMBERS: [&str; 21] = [
+const NEED_SEVERAL_MEMBERS: [&str; 22] = [
     "slow-links",
     "flip-in-transit",
     "isolate",
@@ -188,6 +189,7 @@ const NEED_SEVERAL_MEMBERS: [&str; 21] = [
     "transfer-leader",
     "corrupt-wal",
     "bit-rot",
+    "read-error",
     "corrupt-data-file",
     "corrupt-stored-value",
     "corrupt-incoming-snapshot",
@@ -416,6 +418,7 @@ fn assign_slots(context: &PlanContext, actions: &mut Vec<Action>) {
 fn share_per_mille(context: &PlanContext, class: &Class) -> u64 {
     let usual = match class.name {
         "bit-rot"
+        | "read-error"
         | "corrupt-data-file"
         | "corrupt-stored-value"
         | "corrupt-incoming-snapshot"
@@ -753,6 +756,12 @@ fn no_space(rng: &mut SimRng, context: &PlanContext) -> Fault {
 
 fn bit_rot(rng: &mut SimRng, context: &PlanContext) -> Fault {
     Fault::BitRot { target: minority_member(rng, context), down_ms: duration_ms(rng, context) }
+}
+
+fn read_error(rng: &mut SimRng, context: &PlanContext) -> Fault {
+    let target = minority_member(rng, context);
+    let per_mille = rng.log_between(20, 1000);
+    Fault::ReadError { target, per_mille, down_ms: duration_ms(rng, context) }
 }
 
 /// Generates damage to a member's WAL or vote file. In 75% of cases the member is also stopped.

@@ -16,6 +16,7 @@ use crate::second_phase::Phase;
 use crate::{nemesis, settings, spelling};
 use serde::{Deserialize, Serialize};
 use sim_machine::random::SimRng;
+use std::ops::Range;
 
 /// The chance that a large plan runs each of the post-heal checks that it is able to run.
 const LARGE_PLAN_PER_MILLE: u64 = 400;
@@ -452,10 +453,18 @@ impl Plan {
         slots
     }
 
-    /// The maximum number of members, including the learner and the voter that a `Disaster` may add
-    /// but never starts.
+    /// The slots of the members that replace those whose logs the faults have destroyed. They
+    /// follow the other slots.
+    pub fn replacement_slots(&self) -> Range<usize> {
+        let may_destroy_a_log = self.has_fault(|fault| fault.kind() == FaultKind::Corruption);
+        let minority = if may_destroy_a_log { (self.options.members - 1) / 2 } else { 0 };
+        self.slots()..self.slots() + minority
+    }
+
+    /// The number of slots, including the replacements, and the learner and the voter that a
+    /// `Disaster` may add but never starts.
     pub fn slots_with_disaster(&self) -> usize {
-        self.slots() + if self.disaster.is_some() { 2 } else { 0 }
+        self.replacement_slots().end + if self.disaster.is_some() { 2 } else { 0 }
     }
 
     /// Whether members are added, updated, removed or replaced.
@@ -611,7 +620,9 @@ impl Plan {
             Fault::ClockRate { per_mille: 0, .. }
             | Fault::StaleLeader { per_mille: 0, .. }
             | Fault::LateResponses { per_mille: 0, .. } => Some("`per_mille` must be above 0"),
-            Fault::Loss { per_mille: 1001.., .. } => Some("`per_mille` must be at most 1000"),
+            Fault::Loss { per_mille: 1001.., .. } | Fault::ReadError { per_mille: 1001.., .. } => {
+                Some("`per_mille` must be at most 1000")
+            }
             Fault::Terminate { signals: 0 | 3.., .. } => Some("`signals` must be 1 or 2"),
             _ => None,
         }
@@ -823,7 +834,7 @@ mod tests {
             }
         }
 
-        assert_eq!(classes.len(), 55, "{classes:?}");
+        assert_eq!(classes.len(), 56, "{classes:?}");
     }
 
     #[test]

@@ -6,13 +6,13 @@ use crate::faults::tasks::restore_latency;
 use detcd_proto::Error;
 use detcd_proto::etcdserverpb::HashKvRequest;
 use detcd_timeline::record::EventKind;
-use sim_check::causes::Timing;
+use sim_check::causes::{Cause, Timing};
 use sim_check::guarantee::{Guarantee, Violation};
 use sim_check::history::calls::Request;
 use sim_check::history::rejections::error_of;
 use sim_check::history::requests;
 use sim_cluster::caller::Caller;
-use sim_cluster::clients::operator;
+use sim_cluster::clients::{membership, operator};
 use sim_cluster::members::cluster::Cluster;
 use sim_cluster::members::waiting::{agreed_leader, limit, wait_until};
 use sim_cluster::owned::AbortOnDrop;
@@ -61,6 +61,7 @@ pub(super) async fn heal(cluster: &Cluster) {
     }
     require_eventually(cluster, "catch up", has_caught_up).await;
     check_that_all_serve(cluster).await;
+    replace_halted_members(cluster).await;
 
     if cluster.plan().mode == Mode::Liveness {
         // The members that were not healed receive no messages, so a leader among them must step
@@ -71,6 +72,36 @@ pub(super) async fn heal(cluster: &Cluster) {
         .await;
     }
     event_log.mark_exercised(Guarantee::Liveness);
+}
+
+/// Replaces the members that have lost their logs, as an operator would. Their replacements must
+/// then catch up and serve too. In liveness mode only a bare quorum runs, which is left as it is.
+pub(crate) async fn replace_halted_members(cluster: &Cluster) {
+    if cluster.plan().mode == Mode::Liveness || cluster.plan().is_scripted {
+        return;
+    }
+
+    let event_log = cluster.event_log();
+    for member in cluster.current() {
+        let is_retired = event_log.lock().members[member].is_retired;
+        if !is_retired || !cluster.is_corrupt(member) || event_log.has_violation() {
+            continue;
+        }
+
+        let mut slots = cluster.plan().replacement_slots();
+        let slot = slots.find(|slot| event_log.lock().id_of(*slot).is_none());
+        let slot = slot.expect("only a minority loses its logs");
+        if !membership::replace_halted(cluster, member, slot).await {
+            let text = format!("m{member} has halted, and could not be replaced by m{slot}");
+            return event_log.fail(Guarantee::Liveness, text);
+        }
+
+        event_log.end(Cause::Damage, 1 << member);
+        event_log.lock().healed_members.push(slot);
+        require_eventually(cluster, "catch up", has_caught_up).await;
+        cluster.run_client(move |caller| probe(caller, slot)).await;
+        event_log.reach("halted member replaced");
+    }
 }
 
 /// Writes and reads through each healed member, and compares their hashes. If a delayed membership
@@ -242,19 +273,14 @@ fn choose_members_to_heal(cluster: &Cluster) -> Vec<usize> {
     alive.retain(|member| !event_log.members[*member].is_retired);
     drop(event_log);
 
-    // A member with a damaged log may need all other voters to recover, so it is not required to
-    // work once a voter is lost for good.
-    if alive.len() < voters.len() {
-        alive.retain(|member| !cluster.is_log_corrupt(*member));
-    }
-
     let plan = cluster.plan();
     match plan.mode {
         Mode::Safety | Mode::Availability | Mode::CrashAndCorrupt => alive,
         Mode::Liveness => {
             let mut healed = alive;
-            // Prefer intact members. A member that has lost its state cannot lead, and if it has
-            // the longest log in a bare quorum, no other member can be elected either.
+            // Prefer intact members. A damaged one may never start again. One that has lost its
+            // state cannot lead, and with the longest log in a bare quorum, keeps the others from
+            // being elected too.
             let intact = healed.iter().filter(|member| !cluster.is_corrupt(**member)).count();
             if intact >= quorum {
                 healed.retain(|member| !cluster.is_corrupt(*member));

@@ -5,7 +5,7 @@
 //! checkers accept few failures. Everything is recorded in one `event_log`, whose checkers process
 //! each event as it occurs. The client history is checked at the end.
 
-use crate::faults::{disaster, tasks, wal_corruption};
+use crate::faults::{disaster, tasks};
 use crate::post_heal::{
     catch_up, copies, large_keyspace, lease_failover, planned, rollback, space, wrong_urls,
 };
@@ -277,23 +277,14 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
             continue;
         }
 
-        if stop.kind == StopKind::Damage && wal_corruption::has_lost_its_votes(&cluster, member) {
-            // An operator would have to replace this member, which may only become apparent when
-            // healing.
-            event_log.reach("member unrecoverable after losing its votes");
+        // After a temporary read error, the next start shows whether the data is really lost.
+        let has_lost_data = stop.kind == StopKind::Damage && cluster.is_corrupt(member);
+        if has_lost_data && !cluster.is_tolerated(&stop) {
+            // An operator replaces this member once the cluster is healed.
+            event_log.reach("log tail or vote lost");
             event_log.lock().members[member].is_retired = true;
             event_log.lock().healed_members.retain(|healed| *healed != member);
             cluster.kill_and_hold(member, /* power_cut */ false);
-            continue;
-        }
-
-        if stop.kind == StopKind::Damage && wal_corruption::may_have_lost_identity(&cluster, member)
-        {
-            // The member has acknowledged nothing, so an operator may start it from scratch.
-            event_log.line(format_args!("m{member} gets an empty log"));
-            cluster.kill_and_hold(member, /* power_cut */ true);
-            wal_corruption::remove_log(cluster.disk(member));
-            tokio::spawn(restart_later(cluster.clone(), stop, DOWN_MS));
             continue;
         }
 
@@ -307,7 +298,9 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
             continue;
         }
         event_log.mark_exercised(Guarantee::NoSpuriousExit);
-        if !is_expected {
+        if stop.kind == StopKind::Damage {
+            event_log.reach("start failed on a read error");
+        } else if !is_expected {
             event_log.reach("stopped by a disk failure");
         }
         if is_requested {

@@ -336,7 +336,7 @@ flags! {
         "If this member has no data, add it to the cluster without 'member add'. Implies \
          --auto-promote (detcd only).",
     );
-    pub(crate) statefulset: bool = on(
+    pub statefulset: bool = on(
         "statefulset",
         "false",
         "Add and remove members as this pod's Kubernetes StatefulSet is scaled. Implies \

@@ -67,8 +67,7 @@ pub enum Event {
     /// The WAL was corrupt and has been replaced by its intact portion.
     LogRepaired,
     /// This member has started or finished (`is_over`) recovering from data loss on its disk.
-    /// `counts` is whether it still votes and counts toward quorums.
-    Recovering { is_over: bool, counts: bool },
+    Recovering { is_over: bool },
     /// A new HardState is durable.
     HardState { term: u64, vote: u64, commit: u64 },
     /// Entries up to `last_index` are durable.

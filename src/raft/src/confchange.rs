@@ -4,7 +4,8 @@
 //!
 //! 1. A leader proposes a change only after it has applied every earlier change in its log and
 //!    committed an entry from its own term (Ongaro, raft-dev 2015).
-//! 2. A member does not campaign while it has a committed but unapplied change.
+//! 2. A member does not campaign while it has a committed but unapplied change, and applying a
+//!    change ends its campaign.
 //! 3. By rule 1, a second change in a log proves that the first is committed. When `Log` sees the
 //!    second, it advances the commit index to the first, and rule 2 applies. A candidate's
 //!    configuration is therefore at most one change behind its log, and majorities of successive

@@ -238,7 +238,6 @@ impl RaftCore {
     /// Reports that the state machine has applied everything up to `index`.
     pub fn applied(&mut self, index: Index) {
         self.state.log.applied_to(index);
-        self.state.finish_recovery();
     }
 
     /// Reports that a connection to `peer` failed or that messages to it were dropped.
@@ -251,13 +250,6 @@ impl RaftCore {
     /// successor, another voter is tried.
     pub fn report_peer_down(&mut self, peer: NodeId) {
         self.state.report_peer_down(peer);
-    }
-
-    /// Sets a value that is mixed into recovery nonces. A VM revert rewinds the core's random
-    /// number generator, so a driver should regularly pass a value that does not repeat, such as
-    /// the time. Otherwise, peers may mistake a new recovery attempt for an earlier one.
-    pub fn set_entropy(&mut self, entropy: u64) {
-        self.state.entropy = entropy;
     }
 
     /// Records the election timeout of a peer or of this member. Members with longer timeouts are
@@ -315,17 +307,27 @@ impl RaftCore {
 
     /// Reports that the driver has replaced the state machine with a durable snapshot at `index`.
     /// The next write updates the on-disk log to match.
-    pub fn install_snapshot(&mut self, index: Index, term: Term, conf_state: ConfState) {
+    ///
+    /// `term` is that of the entry at `index`. `sender_term` is the sender's current term, read
+    /// after it took the snapshot.
+    pub fn install_snapshot(
+        &mut self,
+        index: Index,
+        term: Term,
+        conf_state: ConfState,
+        sender_term: Term,
+    ) {
         let state = &mut self.state;
         if state.log.conflicts_with_committed(index, term) {
             return state.halt_on_divergence(state.leader());
         }
 
-        // The sender's term may have advanced since it offered the snapshot. Adopt that term, as
-        // for any message (Raft paper, section 5.1), because a leader's log must never end in a
-        // term later than its own.
-        if term > state.term {
-            state.become_follower(term, 0);
+        // The snapshot may have been committed as late as the sender's term, so adopt that term as
+        // for any message (Raft paper, section 5.1). A campaign or leadership ends in any case,
+        // because it rests on the log and the configuration that the snapshot replaces.
+        let newest_term = state.term.max(term).max(sender_term);
+        if newest_term > state.term || state.role_kind() != RoleKind::Follower {
+            state.become_follower(newest_term, 0);
         }
 
         state.log.install(index, term);
@@ -538,18 +540,6 @@ mod tests {
     use super::*;
     use crate::message::{EntryKind, RejectHint};
 
-    #[test]
-    fn recovery_nonce_does_not_repeat_after_a_revert() {
-        // Both cores have the same seed, as after a VM revert, so only the entropy differs.
-        let [before, after] = [1, 2].map(|entropy| {
-            let mut core = RaftCore::new(Config::new(1, 7), Recovered::default());
-            core.set_entropy(entropy);
-            core.state.begin_recovery(Loss::Unknown);
-            core.state.recovery.nonce
-        });
-        assert_ne!(before, after);
-    }
-
     /// Mostly small numbers, which are likely to match real terms and indexes, and some huge ones.
     fn small() -> impl Strategy<Value = u64> {
         prop_oneof![8 => 0u64..6, 1 => Just(u64::MAX), 1 => any::<u64>()]
@@ -598,10 +588,9 @@ mod tests {
                 11 => Payload::TimeoutNow,
                 12 => Payload::Snapshot { index: a, term: b, conf_state: ConfState::default() },
                 13 => Payload::Recover { nonce: a, loss: Loss::Entries { term: b, index: c } },
-                14 => Payload::RecoveringAppendResponse { index: a, reject: None },
+                14 => Payload::Recover { nonce: a, loss: Loss::Unknown },
                 15 => Payload::RecoverResponse {
                     nonce: a,
-                    index: b,
                     loss: Loss::None,
                     last: (c, b),
                     voters: [1, 2, 3].into(),
@@ -638,7 +627,7 @@ mod tests {
         assert_eq!((core.term(), core.role()), (1, RoleKind::Candidate));
         assert!(core.prepare_install(9));
 
-        core.install_snapshot(9, 3, core.conf_state().clone());
+        core.install_snapshot(9, 3, core.conf_state().clone(), /* sender_term */ 0);
 
         // A vote for the first term arrives late and must not make this member a leader.
         let payload = Payload::VoteResponse { granted: true };
@@ -647,6 +636,35 @@ mod tests {
 
         let written = core.ready().write.and_then(|write| write.hard_state);
         assert_eq!(written, Some(HardState { term: 3, vote: 0, commit: 9 }));
+    }
+
+    /// A candidate can win while its driver is replacing the state machine.
+    #[test]
+    fn leader_steps_down_when_it_installs_a_snapshot() {
+        let mut core = one_of_three();
+        core.campaign();
+        assert!(core.prepare_install(9));
+        let seq = core.ready().write.unwrap().seq;
+        core.persisted(seq);
+        let payload = Payload::VoteResponse { granted: true };
+        core.step(Message { from: 2, to: 1, term: 1, payload });
+        assert!(core.is_leader());
+
+        core.install_snapshot(9, 1, core.conf_state().clone(), /* sender_term */ 1);
+        assert_eq!(core.role(), RoleKind::Follower);
+    }
+
+    /// An older release sends no term for an entry that it has compacted.
+    #[test]
+    fn heartbeat_without_a_term_commits_nothing() {
+        let mut core = one_of_three();
+        let entries = vec![Entry { term: 1, index: 1, kind: EntryKind::Normal, data: "x".into() }];
+        let payload = Payload::Append { prev_index: 0, prev_term: 0, commit: 0, entries };
+        core.step(Message { from: 2, to: 1, term: 1, payload });
+
+        let payload = Payload::Heartbeat { commit: 1, read_seq: 0, matched: (1, 0) };
+        core.step(Message { from: 3, to: 1, term: 2, payload });
+        assert_eq!(core.commit_index(), 0);
     }
 
     proptest! {

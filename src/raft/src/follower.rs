@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::log::Appended;
-use crate::message::{Entry, EntryId, Index, Loss, NodeId, Payload, RejectHint, Term};
+use crate::message::{Entry, EntryId, Index, NodeId, Payload, RejectHint, Term};
 use crate::ready::{ReadState, SnapshotOffer};
 use crate::state::{ForwardedRead, Role, State};
 use crate::violation::Violation;
@@ -86,13 +86,25 @@ impl State {
         }
     }
 
+    /// Responds to an append.
+    pub(super) fn respond_to_append(
+        &mut self,
+        to: NodeId,
+        index: Index,
+        reject: Option<RejectHint>,
+    ) {
+        // An acknowledgment implies durability, so it waits for the disk. A rejection does not.
+        let response = Payload::AppendResponse { index, reject };
+        if reject.is_none() { self.send_after_write(to, response) } else { self.send(to, response) }
+    }
+
     /// Halts because `other`'s log conflicts with locally committed entries.
     pub(super) fn halt_on_divergence(&mut self, other: NodeId) {
         self.report_violation(Violation::Diverged { other, commit: self.log.commit() });
     }
 
     /// Handles a heartbeat. `matched` is the last entry that this member has acknowledged to the
-    /// leader; its term is 0 if the leader has compacted that entry.
+    /// leader; its term is 0 if the leader does not know it.
     pub(super) fn handle_heartbeat(
         &mut self,
         from: NodeId,
@@ -115,16 +127,14 @@ impl State {
         let is_replaced =
             is_term_known && self.log.term(matched.index).is_some_and(|own| own != matched.term);
         if acknowledged > self.log.last_index() || is_replaced {
-            self.handle_lost_entry(from, acknowledged, matched.term);
-        } else if self.loss == Loss::None || is_term_known {
-            // After data loss, the local entries are known to match the leader's only if the terms
-            // match.
+            self.handle_lost_entry(from, EntryId { term: matched.term, index: acknowledged });
+        } else if is_term_known {
+            // The disk may have lost data unnoticed, so the local entries are known to match the
+            // leader's only if the terms match.
             self.log.commit_to(commit);
         }
 
-        // A response would count toward the leader's quorum, which must exclude members with
-        // unknown data loss.
-        if self.loss != Loss::Unknown {
+        if !self.halted {
             self.send(from, Payload::HeartbeatResponse { read_seq });
         }
     }

@@ -31,17 +31,34 @@ enum Command {
     },
     /// Sets a stopped node's durable term and log. The log is given as one term per entry.
     Log(NodeId, #[arg(key = "term")] Term, Vec<Term>),
-    /// Truncates a stopped node's log after this index. The node remembers its last entry's ID,
-    /// unless `unknown` is set, in which case it also loses its vote.
-    Lose(NodeId, Index, #[arg(key = "unknown", optional)] bool),
+    /// Truncates a stopped node's log after this index. The node remembers its last entry's ID.
+    Lose(NodeId, Index),
+    /// Sets a stopped node's durable commit index, as if a torn write had stored only its entries.
+    Torn(NodeId, Index),
+    /// Copies a node's durable state.
+    Save(NodeId),
+    /// Silently puts that copy back on a stopped node.
+    Revert(NodeId),
+    /// Sends `Recover` for `Loss::Unknown` from the first node to the second, as 1.0.0-rc.1 does.
+    OldRecover(NodeId, NodeId),
     /// Silently erases a stopped node's log, term and vote.
     Wipe(NodeId),
     /// Prints one line for each node.
     State,
     /// Completes a node's oldest pending write and sends its messages.
     Sync(NodeId),
-    /// Delivers all in-flight messages from one node to another.
-    Deliver(NodeId, NodeId),
+    /// Delivers the in-flight messages from one node to another: all, or the first `count`.
+    Deliver(NodeId, NodeId, #[arg(key = "count")] Option<usize>),
+    /// Moves the in-flight messages from one node to another to a stalled connection.
+    Hold(NodeId, NodeId),
+    /// Delivers the messages on stalled connections.
+    Release,
+    /// Installs the applied state of the second node on the first, as a snapshot.
+    Fetch(NodeId, NodeId),
+    /// Stops applying a node's committed entries automatically.
+    Slow(NodeId),
+    /// Applies this many of a slow node's committed entries.
+    Apply(NodeId, usize),
     /// Drops all in-flight messages from one node to another.
     Drop(NodeId, NodeId),
     /// Completes writes and delivers messages among these nodes (default: all) until they are idle.
@@ -64,16 +81,21 @@ enum Command {
     Timeout(NodeId, NodeId, u64),
 }
 
+#[derive(Default)]
 struct Node {
     core: Option<RaftCore>,
     durable: Recovered,
+    saved: Recovered,
     writes: VecDeque<Write>,
+    /// The committed entries that a slow node has not applied yet. `None` if it is not slow.
+    unapplied: Option<Vec<Entry>>,
 }
 
 #[derive(Default)]
 struct Group {
     nodes: BTreeMap<NodeId, Node>,
     links: BTreeMap<(NodeId, NodeId), VecDeque<Message>>,
+    held: Vec<Message>,
     flags: Vec<String>,
     uncommitted: Option<usize>,
     out: String,
@@ -108,9 +130,7 @@ fn message_text(message: &Message) -> String {
         }
         // Omit the nonce, which is random.
         Payload::Recover { loss, .. } => format!("Recover from loss {loss:?}"),
-        Payload::RecoverResponse { index, loss, .. } => {
-            format!("RecoverResponse target {index} loss {loss:?}")
-        }
+        Payload::RecoverResponse { loss, .. } => format!("RecoverResponse loss {loss:?}"),
         other => format!("{other:?}"),
     };
     format!("{from}->{to} term {term} {payload}")
@@ -144,7 +164,7 @@ impl Group {
         };
         for id in 1..=voters + learners + joiners {
             let durable = Recovered { conf_state: conf_state.clone(), ..Recovered::default() };
-            self.nodes.insert(id, Node { core: None, durable, writes: VecDeque::new() });
+            self.nodes.insert(id, Node { durable, ..Node::default() });
         }
     }
 
@@ -169,7 +189,7 @@ impl Group {
         node.core.get_or_insert_with(|| RaftCore::new(config, node.durable.clone()))
     }
 
-    /// Processes and prints the core's `Ready`s, applying committed entries immediately.
+    /// Processes and prints the core's `Ready`s.
     fn drain(&mut self, id: NodeId) {
         while self.core(id).has_ready() {
             let ready = self.core(id).ready();
@@ -211,20 +231,39 @@ impl Group {
             for violation in ready.violations {
                 self.say(&format!("{id} finds {violation:?}"));
             }
-            if !ready.committed.is_empty() {
-                self.say(&format!("{id} applies {}", entries_text(&ready.committed)));
-            }
-            for entry in ready.committed {
-                if entry.kind == EntryKind::ConfChange {
-                    let text = String::from_utf8_lossy(&entry.data).into_owned();
-                    let conf = self.core(id).apply_conf_change(&conf_change(&text));
-                    let voters = conf.voters;
-                    let learners = conf.learners;
-                    self.say(&format!("{id} has voters {voters:?} learners {learners:?}"));
-                }
-                self.core(id).applied(entry.index);
+            match &mut self.node(id).unapplied {
+                Some(unapplied) => unapplied.extend(ready.committed),
+                None => self.apply(id, ready.committed),
             }
         }
+    }
+
+    fn apply(&mut self, id: NodeId, entries: Vec<Entry>) {
+        if !entries.is_empty() {
+            self.say(&format!("{id} applies {}", entries_text(&entries)));
+        }
+
+        for entry in entries {
+            if entry.kind == EntryKind::ConfChange {
+                let text = String::from_utf8_lossy(&entry.data).into_owned();
+                let conf = self.core(id).apply_conf_change(&conf_change(&text));
+                let voters = conf.voters;
+                let learners = conf.learners;
+                self.say(&format!("{id} has voters {voters:?} learners {learners:?}"));
+            }
+            self.core(id).applied(entry.index);
+        }
+    }
+
+    fn fetch(&mut self, id: NodeId, sender: NodeId) {
+        let sender = self.core(sender);
+        let index = sender.applied_index();
+        let term = sender.term_at(index).expect("the last applied entry keeps its term");
+        let conf = sender.conf_state().clone();
+        let sender_term = sender.term();
+
+        assert!(self.core(id).prepare_install(index), "nothing to install");
+        self.call(id, |core| core.install_snapshot(index, term, conf, sender_term));
     }
 
     fn send(&mut self, message: Message, verb: &str) {
@@ -255,16 +294,24 @@ impl Group {
         true
     }
 
-    fn deliver(&mut self, from: NodeId, to: NodeId) -> bool {
-        let messages = self.links.remove(&(from, to)).unwrap_or_default();
+    /// Delivers up to `count` messages. Returns false if there are none.
+    fn deliver(&mut self, from: NodeId, to: NodeId, count: usize) -> bool {
+        let mut messages = self.links.remove(&(from, to)).unwrap_or_default();
+        if count < messages.len() {
+            self.links.insert((from, to), messages.split_off(count));
+        }
+
         let any = !messages.is_empty();
         for message in messages {
-            if self.nodes[&to].core.is_some() {
-                self.core(to).step(message);
-                self.drain(to);
-            }
+            self.receive(message);
         }
         any
+    }
+
+    fn receive(&mut self, message: Message) {
+        if self.nodes[&message.to].core.is_some() {
+            self.call(message.to, |core| core.step(message));
+        }
     }
 
     fn settle(&mut self, ids: &[NodeId]) {
@@ -277,7 +324,7 @@ impl Group {
             }
             for (from, to) in self.links.keys().copied().collect::<Vec<_>>() {
                 if ids.contains(&from) && ids.contains(&to) {
-                    moved |= self.deliver(from, to);
+                    moved |= self.deliver(from, to, usize::MAX);
                 }
             }
             if !moved {
@@ -298,14 +345,11 @@ impl Group {
         node.durable.entries = entries.collect();
     }
 
-    fn lose(&mut self, id: NodeId, after: Index, unknown: bool) {
+    fn lose(&mut self, id: NodeId, after: Index) {
         let durable = &mut self.node(id).durable;
         let Entry { term, index, .. } = *durable.entries.last().expect("an entry to lose");
         durable.entries.retain(|entry| entry.index <= after);
-        durable.loss = if unknown { Loss::Unknown } else { Loss::Entries { term, index } };
-        if unknown {
-            durable.hard_state = HardState::default();
-        }
+        durable.loss = Loss::Entries { term, index };
     }
 
     fn state(&mut self) {
@@ -368,7 +412,14 @@ impl goldenscript::Runner for Group {
                 self.form(voters, learners, joiners);
             }
             Command::Log(id, term, ref terms) => self.set_log(id, term, terms),
-            Command::Lose(id, after, unknown) => self.lose(id, after, unknown),
+            Command::Lose(id, after) => self.lose(id, after),
+            Command::Torn(id, commit) => self.node(id).durable.hard_state.commit = commit,
+            Command::Save(id) => self.node(id).saved = self.node(id).durable.clone(),
+            Command::Revert(id) => self.node(id).durable = self.node(id).saved.clone(),
+            Command::OldRecover(from, to) => {
+                let payload = Payload::Recover { nonce: 1, loss: Loss::Unknown };
+                self.receive(Message { from, to, term: 0, payload });
+            }
             Command::Wipe(id) => self.set_log(id, 0, &[]),
             Command::State => self.state(),
             Command::Sync(id) => {
@@ -376,10 +427,24 @@ impl goldenscript::Runner for Group {
                     self.say("nothing to sync");
                 }
             }
-            Command::Deliver(from, to) => {
-                if !self.deliver(from, to) {
+            Command::Deliver(from, to, count) => {
+                if !self.deliver(from, to, count.unwrap_or(usize::MAX)) {
                     self.say("nothing under way");
                 }
+            }
+            Command::Hold(from, to) => {
+                self.held.extend(self.links.remove(&(from, to)).unwrap_or_default());
+            }
+            Command::Release => {
+                std::mem::take(&mut self.held).into_iter().for_each(|held| self.receive(held));
+            }
+            Command::Fetch(id, sender) => self.fetch(id, sender),
+            Command::Slow(id) => self.node(id).unapplied = Some(Vec::new()),
+            Command::Apply(id, count) => {
+                let unapplied = self.node(id).unapplied.as_mut().expect("a slow node");
+                let entries = unapplied.drain(..count).collect();
+                self.apply(id, entries);
+                self.drain(id);
             }
             Command::Drop(from, to) => {
                 let lost = self.links.remove(&(from, to)).unwrap_or_default();
@@ -412,7 +477,7 @@ impl goldenscript::Runner for Group {
             Command::Install(id, index, term) => {
                 let conf = self.node(1).durable.conf_state.clone();
                 assert!(self.core(id).prepare_install(index), "nothing to install");
-                self.call(id, |core| core.install_snapshot(index, term, conf));
+                self.call(id, |core| core.install_snapshot(index, term, conf, term));
             }
             Command::Timeout(id, member, ms) => {
                 self.call(id, |core| core.report_election_timeout(member, ms))

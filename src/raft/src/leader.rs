@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use crate::log::Log;
 use crate::message::{
-    ConfState, Entry, EntryKind, Index, Loss, Message, NodeId, Payload, RejectHint,
+    ConfState, Entry, EntryId, EntryKind, Index, Loss, Message, NodeId, Payload, RejectHint,
 };
-use crate::progress::{Progress, ProgressState, RecoveryEntry};
+use crate::progress::{Progress, ProgressState};
 use crate::quorum::{majority, majority_value};
 use crate::read_index::{ReadQueue, Waiting};
 use crate::state::{Config, Leader, Role, State};
@@ -178,7 +178,7 @@ impl State {
         let Leader { progress, scratch, .. } = &mut **leader;
         scratch.clear();
         scratch.extend(conf.voters.iter().map(|voter| match progress.get(voter) {
-            Some(progress) => progress.matched_for_commit,
+            Some(progress) => progress.matched,
             None if *voter == id => log.persisted(),
             None => 0,
         }));
@@ -200,19 +200,16 @@ impl State {
     }
 
     /// Updates a follower's progress and advances the commit index. `index` is the last accepted
-    /// entry or, if `reject` is set, the entry that did not match. `is_recovering` means that the
-    /// follower's disk has lost an unknown amount of data.
+    /// entry or, if `reject` is set, the entry that did not match.
     pub(super) fn handle_append_response(
         &mut self,
         from: NodeId,
         index: Index,
         reject: Option<RejectHint>,
-        is_recovering: bool,
     ) {
         let State { role: Role::Leader(leader), log, ticks, .. } = self else { return };
         let Some(progress) = leader.progress.get_mut(&from) else { return };
         progress.recent_active = true;
-        progress.is_recovering = is_recovering;
         progress.responded_at = Some(*ticks);
         leader.needs_flush = true;
 
@@ -230,12 +227,8 @@ impl State {
             return self.report_violation(Violation::FollowerAhead { follower: from, index });
         }
 
-        // A recovering follower receives entries as usual but does not count toward the quorum.
-        progress.accepted(index);
-        let advanced = index > progress.matched_for_commit && !is_recovering;
-        if advanced {
-            progress.matched_for_commit = index;
-        }
+        let advanced = index > progress.matched;
+        progress.accepted(index, log.term(index).unwrap_or(0));
 
         // An acknowledgment may end probing or the wait for a snapshot. A delayed one, below
         // `matched`, does not end probing.
@@ -265,7 +258,7 @@ impl State {
         let State { role: Role::Leader(leader), log, ticks, .. } = self else { return };
         let Some(progress) = leader.progress.get_mut(&from) else { return };
         progress.acked_heartbeat(log.last_index());
-        progress.is_recovering = false;
+        progress.is_halted = false;
         progress.responded_at = Some(*ticks);
         leader.needs_flush = true;
 
@@ -280,37 +273,31 @@ impl State {
     }
 
     /// Handles a `Recover` request from a follower that lost entries. For each new recovery
-    /// attempt, the leader resets the follower's progress and appends an empty entry. Returns that
-    /// entry's index.
-    pub(super) fn handle_follower_recovery(
-        &mut self,
-        from: NodeId,
-        nonce: u64,
-        loss: Loss,
-    ) -> Option<Index> {
-        let State { role: Role::Leader(leader), log, config, ticks, .. } = self else {
-            return None;
-        };
-        let progress = leader.progress.get_mut(&from)?;
-        let last = log.last_index();
+    /// attempt, the leader resets the follower's progress, so that it sends those entries again.
+    pub(super) fn handle_follower_recovery(&mut self, from: NodeId, nonce: u64, loss: Loss) {
+        let State { role: Role::Leader(leader), log, config, .. } = self else { return };
+        let Some(progress) = leader.progress.get_mut(&from) else { return };
 
-        let is_new_attempt = progress.recovery.is_none_or(|entry| entry.nonce != nonce);
-        if is_new_attempt {
-            *progress = new_progress(last + 1, config);
-            progress.recovery = Some(RecoveryEntry { nonce, index: last + 1 });
+        // If the follower has acknowledged more than it knows of, the request is late or comes from
+        // an old copy of its disk. The progress is the only proof of that, and the next heartbeat
+        // halts such a copy.
+        let acknowledged = EntryId { term: progress.matched_term, index: progress.matched };
+        if progress.recovery_nonce == Some(nonce) || !loss.explains(acknowledged) {
+            return;
         }
-        let index = progress.recovery.map(|entry| entry.index);
 
-        // A recovering follower may not respond to heartbeats, so its request counts as a response.
-        progress.acked_heartbeat(last);
-        progress.is_recovering = loss == Loss::Unknown;
-        progress.responded_at = Some(*ticks);
+        *progress = new_progress(log.last_index() + 1, config);
+        progress.recovery_nonce = Some(nonce);
+        progress.recent_active = true;
         leader.needs_flush = true;
+    }
 
-        if is_new_attempt {
-            self.append_entry(EntryKind::Normal, Bytes::new());
+    /// Records that a follower can no longer take part in Raft, although its process still runs.
+    pub(super) fn follower_halted(&mut self, from: NodeId) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        if let Some(progress) = leader.progress.get_mut(&from) {
+            progress.is_halted = true;
         }
-        index
     }
 
     /// Queues a local or forwarded read.
@@ -361,7 +348,7 @@ impl State {
         for (&to, progress) in &leader.progress {
             // The follower may commit only what it has acknowledged. Its later entries may differ.
             let commit = log.commit().min(progress.matched);
-            let matched = (progress.matched, log.term(progress.matched).unwrap_or(0));
+            let matched = (progress.matched, progress.matched_term);
             let payload = Payload::Heartbeat { commit, read_seq, matched };
             outbox.push(Message { from, to, term, payload });
         }
@@ -429,7 +416,7 @@ impl State {
             .voters
             .iter()
             .filter(|&voter| {
-                *voter == id || leader.progress.get(voter).is_some_and(Progress::is_active)
+                *voter == id || leader.progress.get(voter).is_some_and(|peer| peer.recent_active)
             })
             .count();
 
@@ -534,7 +521,7 @@ impl State {
     /// Tells the target to campaign, once the target has the whole log on disk.
     fn send_timeout_now_if_caught_up(&mut self, peer: NodeId) {
         let State { role: Role::Leader(leader), log, .. } = self else { return };
-        let matched = leader.progress.get(&peer).map_or(0, |progress| progress.matched_for_commit);
+        let matched = leader.progress.get(&peer).map_or(0, |progress| progress.matched);
         if leader.transfer_to == peer && matched == log.last_index() {
             self.send(peer, Payload::TimeoutNow);
         }
@@ -552,7 +539,6 @@ impl State {
             .filter(|(peer, progress)| {
                 self.conf.voters.contains(peer)
                     && !leader.tried_transferees.contains(peer)
-                    && !progress.is_recovering
                     && progress.responded_within(election_ticks, self.ticks)
             })
             .max_by_key(|(peer, progress)| {
@@ -563,11 +549,18 @@ impl State {
             .map(|(peer, _)| *peer)
     }
 
-    /// Updates the leader's state after a configuration change.
+    /// Updates the role's state after a configuration change.
     pub(super) fn conf_changed(&mut self) {
-        if !matches!(self.role, Role::Leader(_)) {
-            return;
+        match self.role {
+            Role::Follower { .. } => return,
+            // Votes count only in the configuration in which they were requested, and this member
+            // may no longer be a voter.
+            Role::PreCandidate { .. } | Role::Candidate { .. } => {
+                return self.become_follower(self.term, 0);
+            }
+            Role::Leader(_) => {}
         }
+
         let id = self.id();
         let removed = !self.is_promotable();
         let State { role: Role::Leader(leader), conf, config, log, .. } = self else { return };

@@ -242,7 +242,8 @@ impl Log {
     /// Whether an entry with `term` at `index` conflicts with the committed log.
     pub(crate) fn conflicts_with_committed(&self, index: Index, term: Term) -> bool {
         if index > self.commit {
-            return false;
+            // Terms never decrease, so no later entry has a lower term than a committed one.
+            return self.term(self.commit).is_some_and(|committed| term < committed);
         }
         match self.term(index) {
             Some(own) => own != term,

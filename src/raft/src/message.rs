@@ -87,8 +87,20 @@ pub enum Loss {
         index: Index,
     },
     /// The log's tail or the vote is lost, so the member does not know what it has promised. It
-    /// does not campaign, vote or count toward any quorum.
+    /// must never take part in Raft again under its ID, and `RaftCore::new` does not accept it.
     Unknown,
+}
+
+impl Loss {
+    /// Whether this loss accounts for the absence of an entry that the member has acknowledged. The
+    /// entry's term is 0 if it is not known.
+    pub(crate) fn explains(self, acknowledged: EntryId) -> bool {
+        match self {
+            Loss::Entries { index, .. } if acknowledged.term == 0 => acknowledged.index <= index,
+            Loss::Entries { term, index } => acknowledged <= EntryId { term, index },
+            Loss::None | Loss::Unknown => false,
+        }
+    }
 }
 
 /// The members of the group.
@@ -181,7 +193,8 @@ pub enum Payload {
     Vote { last_index: Index, last_term: Term, transfer: bool },
     /// The response to `Vote`.
     VoteResponse { granted: bool },
-    /// Announces that this entry is committed. It is valid in any term and has no response.
+    /// Announces that this entry is committed. It has no response. A receiver in a later term
+    /// accepts it too, and one in an earlier term adopts the sender's.
     ///
     /// A leader sends it to caught-up followers. A member that rejects a vote request also sends
     /// it, for an entry in the candidate's log; otherwise, a candidate that has not applied the
@@ -192,24 +205,15 @@ pub enum Payload {
     /// `index` is the last entry that matches the leader's log and is durable at the sender. With
     /// `reject`, it is the `prev_index` that did not match.
     AppendResponse { index: Index, reject: Option<RejectHint> },
-    /// `AppendResponse` from a member with `Loss::Unknown`. It does not count toward a quorum.
-    RecoveringAppendResponse { index: Index, reject: Option<RejectHint> },
-    /// Sent by a member recovering from `loss`. Each voter responds with its term, and the leader
-    /// discards the sender's acknowledgments. `nonce` identifies the recovery attempt.
+    /// Sent by a member recovering from `loss`. The leader discards the sender's acknowledgments,
+    /// once for each `nonce`, if `loss` accounts for all of them.
     Recover { nonce: u64, loss: Loss },
-    /// The response to `Recover`. A leader appends an empty entry for each `nonce`, and returns its
-    /// `index`; other members return 0. `loss`, `last` (entry) and `voters` are the sender's own,
-    /// and tell the receiver whom the sender would vote for.
-    RecoverResponse {
-        nonce: u64,
-        index: Index,
-        loss: Loss,
-        last: (Index, Term),
-        voters: BTreeSet<NodeId>,
-    },
+    /// The response to `Recover`. `loss`, `last` (entry) and `voters` are the sender's own, and
+    /// tell the receiver whom the sender would vote for.
+    RecoverResponse { nonce: u64, loss: Loss, last: (Index, Term), voters: BTreeSet<NodeId> },
     /// `commit` never exceeds what the receiver has acknowledged. `read_seq` is the leader's newest
     /// ReadIndex round. `matched` is the last entry that the receiver has acknowledged, with its
-    /// term; the term is 0 if the leader has compacted that entry.
+    /// term; the term is 0 if the leader had compacted that entry when it was acknowledged.
     Heartbeat { commit: Index, read_seq: u64, matched: (Index, Term) },
     /// The heartbeat response of a halted member (`Violation::halts`). It does not count toward a
     /// quorum.
@@ -219,7 +223,8 @@ pub enum Payload {
     BeyondLog { index: Index },
     /// Echoes the heartbeat's ReadIndex round, so that a late response never confirms a newer read.
     HeartbeatResponse { read_seq: u64 },
-    /// Proposals forwarded from a follower to the leader. There is no response.
+    /// Proposals forwarded from a follower to the leader. There is no response. If the network
+    /// duplicates this message, its entries are appended and applied twice.
     Propose { entries: Vec<Bytes> },
     /// A follower's request for the read index of a linearizable read.
     ReadIndex { ctx: u64 },

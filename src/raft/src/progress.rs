@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::message::Index;
+use crate::message::{Index, Term};
 
 /// A follower's replication mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,13 +61,6 @@ impl Inflights {
     }
 }
 
-/// The empty entry that the leader appended for a follower's `Recover` request with this nonce.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RecoveryEntry {
-    pub(crate) nonce: u64,
-    pub(crate) index: Index,
-}
-
 /// The leader's view of one follower.
 ///
 /// Invariants:
@@ -79,12 +72,13 @@ pub(crate) struct RecoveryEntry {
 pub(crate) struct Progress {
     /// The last entry that the follower has acknowledged (`matchIndex` in the paper).
     pub(crate) matched: Index,
-    /// The last index that counts toward commit. Trails `matched` while the follower is recovering.
-    pub(crate) matched_for_commit: Index,
-    /// Whether the follower's last message reported `Loss::Unknown`.
-    pub(crate) is_recovering: bool,
-    /// The nonce of the follower's last `Recover`, and the entry that was appended for it.
-    pub(crate) recovery: Option<RecoveryEntry>,
+    /// The term of that entry, which heartbeats still need after the log is compacted. 0 if the
+    /// entry was already compacted when the follower acknowledged it.
+    pub(crate) matched_term: Term,
+    /// Whether the follower has reported that it can no longer take part in Raft.
+    pub(crate) is_halted: bool,
+    /// The nonce of the last `Recover` for which this progress was reset.
+    pub(crate) recovery_nonce: Option<u64>,
     /// The next entry to send (`nextIndex` in the paper). In `Replicate`, it advances on sending,
     /// without waiting for the acknowledgment.
     pub(crate) next: Index,
@@ -112,9 +106,9 @@ impl Progress {
     pub(crate) fn new(next: Index, messages_max: usize, bytes_max: usize) -> Progress {
         Progress {
             matched: 0,
-            matched_for_commit: 0,
-            is_recovering: false,
-            recovery: None,
+            matched_term: 0,
+            is_halted: false,
+            recovery_nonce: None,
             next,
             state: ProgressState::Probe { sent: false },
             recent_active: false,
@@ -190,11 +184,6 @@ impl Progress {
         }
     }
 
-    /// Whether the follower counts as active in the leader's quorum check.
-    pub(crate) fn is_active(&self) -> bool {
-        self.recent_active && !self.is_recovering
-    }
-
     /// Whether the leader has heard from the follower at most `ticks` before the tick `now`.
     pub(crate) fn responded_within(&self, ticks: u32, now: u64) -> bool {
         self.responded_at.is_some_and(|responded_at| now - responded_at <= u64::from(ticks))
@@ -224,10 +213,13 @@ impl Progress {
         }
     }
 
-    /// Records that the follower has all entries up to `index`.
-    pub(crate) fn accepted(&mut self, index: Index) {
+    /// Records that the follower has all entries up to `index`, whose entry has `term`.
+    pub(crate) fn accepted(&mut self, index: Index, term: Term) {
         self.inflights.free_to(index);
-        self.matched = self.matched.max(index);
+        if index > self.matched {
+            self.matched = index;
+            self.matched_term = term;
+        }
         self.next = self.next.max(index + 1);
     }
 
@@ -273,9 +265,7 @@ impl Progress {
                 *sent = false;
                 self.needs_empty_append = true;
             }
-            ProgressState::Replicate => {
-                self.needs_empty_append = self.matched_for_commit < last_index
-            }
+            ProgressState::Replicate => self.needs_empty_append = self.matched < last_index,
             ProgressState::Snapshot { .. } => {}
         }
         self.has_scheduled_empty_append = self.needs_empty_append;
@@ -300,8 +290,8 @@ pub struct ProgressView {
     pub state: ProgressState,
     /// Whether the follower has responded since the last quorum check.
     pub recent_active: bool,
-    /// Whether the follower has `Loss::Unknown`, which excludes it from quorums.
-    pub is_recovering: bool,
+    /// Whether the follower has reported that it can no longer take part in Raft.
+    pub is_halted: bool,
     /// Whether the follower is a learner.
     pub is_learner: bool,
     /// The number of unacknowledged appends.
@@ -317,7 +307,7 @@ impl Progress {
             next: self.next,
             state: self.state,
             recent_active: self.recent_active,
-            is_recovering: self.is_recovering,
+            is_halted: self.is_halted,
             is_learner,
             inflight_messages: self.inflights.messages.len(),
             inflight_bytes: self.inflights.bytes,
@@ -375,7 +365,7 @@ mod tests {
                     Op::Send { .. } => {}
                     Op::Accept(index) => {
                         let index = index.min(progress.next - 1);
-                        progress.accepted(index);
+                        progress.accepted(index, /* term */ 1);
                         model.retain(|(last, _)| *last > index);
                         if matches!(progress.state, ProgressState::Probe { .. }) {
                             progress.become_replicate();

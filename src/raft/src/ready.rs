@@ -42,9 +42,8 @@ pub struct ReadState {
 ///
 /// The driver fetches a snapshot at `index` or later from `from`, verifies it, and calls
 /// `RaftCore::prepare_install`. If that returns `true`, the driver swaps the state machine and
-/// calls `install_snapshot` with the installed snapshot's index, term and configuration; no entries
-/// are handed out in the meantime. If it returns `false`, the log has already caught up and the
-/// driver discards the snapshot.
+/// calls `install_snapshot`; no entries are handed out in the meantime. If it returns `false`, the
+/// log has already caught up and the driver discards the snapshot.
 ///
 /// The leader repeats the offer every election timeout until the transfer is reported as finished,
 /// so a driver that is already fetching from `from` should ignore it.
@@ -68,7 +67,7 @@ pub struct Write {
     pub reset_to: Option<(Index, Term)>,
     /// The new term, vote and commit index. `None` if they need not be written.
     pub hard_state: Option<HardState>,
-    /// The new loss, if it has changed. It must not become durable before `hard_state`.
+    /// The new loss, if it has changed. It must not become durable before the rest of the write.
     pub loss: Option<Loss>,
     /// Contiguous entries to append. If they overlap previously written entries, they replace
     /// everything from their first index onward.
@@ -96,9 +95,10 @@ impl Write {
 ///    acknowledgment is among them only if everything is already durable. A leader may send an
 ///    append before its own fsync because it counts itself only after `persisted`.
 /// 2. `write` goes to stable storage, in `seq` order. Several writes may share one fsync (group
-///    commit). Within a write, `reset_to` comes first, then `hard_state` and `entries`. A crash may
-///    leave any prefix of a write; no part of it counts until all of it is durable. An empty write
-///    needs no fsync, but still completes only after the earlier ones.
+///    commit). Within a write, `reset_to` comes first. The term and vote may become durable before
+///    or after `entries`, but the commit index must not become durable before them: it could then
+///    cover older entries that they replace. No part of a write counts until all of it is durable.
+///    An empty write needs no fsync, but still completes only after the earlier ones.
 /// 3. `write.messages` are sent only after that write and all earlier ones are durable. They are
 ///    vote requests, granted votes and append acknowledgments. If the process crashes first, they
 ///    are never sent.

@@ -1,14 +1,15 @@
-//! Recovery of a member whose disk has lost part of its log or its vote.
+//! Recovery of a member whose disk has lost entries in the middle of its log.
 //!
-//! Based on Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018),
-//! and the recovery protocol in Liskov and Cowling, "Viewstamped Replication Revisited" (2012),
-//! section 4.3. See `docs/internals/raft.md` for the safety argument.
+//! Such a member still knows its term, its vote and its last entry, so it can keep every promise
+//! that it has made. One that does not know them halts. Based on Alagappan et al., "Protocol-Aware
+//! Recovery for Consensus-Based Storage" (FAST 2018). See `docs/internals/raft.md` for the safety
+//! argument.
 
 use std::collections::BTreeSet;
 
-use crate::message::{EntryId, Index, Loss, NodeId, Payload, RejectHint, Term};
+use crate::message::{EntryId, Index, Loss, NodeId, Payload, Term};
 use crate::quorum::majority;
-use crate::state::{RecoverResponse, Recovery, Role, State, Target, Voter};
+use crate::state::{RecoverResponse, Recovery, State, Voter};
 use crate::violation::Violation;
 
 /// If no voter can win an election for this many election timeouts, `MajorityCorrupt` is reported.
@@ -44,50 +45,25 @@ impl State {
         self.as_voter().may_vote_for(last)
     }
 
-    /// Starts a new recovery attempt for `loss` or the already known loss, whichever is worse.
-    pub(super) fn begin_recovery(&mut self, loss: Loss) {
-        self.loss = self.loss.max(loss);
-        self.recovery = Recovery { nonce: self.rng.next() ^ self.entropy, ..Recovery::default() };
-        // Drop unsent votes and acknowledgments, which predate the discovery of the loss.
-        self.outbox_after_write.clear();
+    /// Starts a new attempt to recover from the recorded loss.
+    pub(super) fn begin_recovery(&mut self) {
+        self.recovery = Recovery { nonce: self.rng.next(), ..Recovery::default() };
     }
 
-    /// Handles the discovery that the entry at `index` was acknowledged to the leader but is
-    /// missing from the log. `term` is 0 if the leader has compacted that entry.
-    pub(super) fn handle_lost_entry(&mut self, leader: NodeId, index: Index, term: Term) {
-        // A missing entry beyond the recorded loss means that the loss has an unknown extent.
-        let is_known = match self.loss {
-            Loss::None => false,
-            Loss::Entries { term: last_term, index: last } => index <= last && term <= last_term,
-            Loss::Unknown => true,
-        };
-        if !is_known {
-            let last_index = self.log.last_index();
-            self.report_violation(Violation::LostEntries {
-                leader,
-                acknowledged: index,
-                last_index,
-            });
+    /// Handles the discovery that an entry was acknowledged to the leader but is missing from the
+    /// log. Its term is 0 if the leader does not know it.
+    pub(super) fn handle_lost_entry(&mut self, leader: NodeId, acknowledged: EntryId) {
+        if self.loss.explains(acknowledged) {
+            // A delayed acknowledgment may have reached the leader after the last `Recover`, and
+            // only a new nonce makes the leader discard it.
+            return self.begin_recovery();
         }
 
-        // Start a new attempt even if the loss was known. A delayed acknowledgment may have reached
-        // the leader after the last `Recover`, and only a new nonce makes the leader discard it.
-        self.begin_recovery(if is_known { self.loss } else { Loss::Unknown });
-    }
-
-    /// Responds to an append. With `Loss::Unknown`, the response is excluded from quorums.
-    pub(super) fn respond_to_append(
-        &mut self,
-        to: NodeId,
-        index: Index,
-        reject: Option<RejectHint>,
-    ) {
-        let response = match self.loss {
-            Loss::None | Loss::Entries { .. } => Payload::AppendResponse { index, reject },
-            Loss::Unknown => Payload::RecoveringAppendResponse { index, reject },
-        };
-        // An acknowledgment implies durability, so it waits for the disk. A rejection does not.
-        if reject.is_none() { self.send_after_write(to, response) } else { self.send(to, response) }
+        self.report_violation(Violation::LostEntries {
+            leader,
+            acknowledged: acknowledged.index,
+            last_index: self.log.last_index(),
+        });
     }
 
     /// During recovery, resends `Recover` and checks that the cluster can still elect a leader.
@@ -116,11 +92,8 @@ impl State {
         members.insert(self.leader());
         members.retain(|&member| member != 0 && member != self.id());
 
-        // The request makes the leader discard our acknowledgments, which may be the only evidence
-        // of the loss, so hold it until the loss is durably recorded.
         for member in members {
-            let request = Payload::Recover { nonce: self.recovery.nonce, loss: self.loss };
-            self.send_after_write(member, request);
+            self.send(member, Payload::Recover { nonce: self.recovery.nonce, loss: self.loss });
         }
     }
 
@@ -153,12 +126,17 @@ impl State {
         if is_recent { response.voter } else { None }
     }
 
-    /// Responds to a recovering peer with our term and state. A leader also appends an entry.
+    /// Responds to a recovering peer with our state. A leader also resends the lost entries.
     pub(super) fn handle_recover(&mut self, from: NodeId, nonce: u64, loss: Loss) {
-        let index = self.handle_follower_recovery(from, nonce, loss).unwrap_or(0);
+        // An older release would take a response as permission to vote again.
+        if loss == Loss::Unknown {
+            self.follower_halted(from);
+            return self.report_violation(Violation::UnrecoverablePeer { member: from });
+        }
+
+        self.handle_follower_recovery(from, nonce, loss);
         let response = Payload::RecoverResponse {
             nonce,
-            index,
             loss: self.loss,
             last: (self.log.last_index(), self.log.last_term()),
             voters: self.conf.voters.clone(),
@@ -166,71 +144,29 @@ impl State {
         self.send(from, response);
     }
 
-    /// Records a peer's response to recovery attempt `nonce`. `index` is the entry that a leader
-    /// appended for the attempt, or 0. `voter` is the sender's state, if its voter set matches
-    /// ours.
+    /// Records a peer's response to recovery attempt `nonce`. `voter` is the sender's state, if its
+    /// voter set matches ours.
     pub(super) fn handle_recover_response(
         &mut self,
         from: NodeId,
-        term: Term,
         nonce: u64,
-        index: Index,
         voter: Option<Voter>,
     ) {
-        if self.loss == Loss::None || nonce != self.recovery.nonce {
-            return;
+        if self.loss != Loss::None && nonce == self.recovery.nonce {
+            let response = RecoverResponse { received_at: self.ticks, voter };
+            self.recovery.responses.insert(from, response);
         }
-
-        // Adopt the highest term in any response, since we may have lost a vote cast in it.
-        if term > self.term {
-            self.become_follower(term, 0);
-        }
-
-        self.recovery.responses.insert(from, RecoverResponse { received_at: self.ticks, voter });
-
-        // Only leaders send an index. Keep the one from the newest leader.
-        if index != 0 && self.recovery.target.is_none_or(|target| target.term < term) {
-            self.recovery.target = Some(Target { leader: from, term, index });
-        }
-        self.finish_recovery();
     }
 
-    /// Clears the loss if this member has recovered from it, so that it votes and campaigns again.
+    /// Clears the loss once the durable log is at least as up to date as it was before, so that
+    /// this member campaigns again.
     pub(super) fn finish_recovery(&mut self) {
-        match self.loss {
-            Loss::None => {}
-            Loss::Entries { term, index } => {
-                // The durable log must be at least as up to date as it was before the loss.
-                let persisted = self.log.persisted();
-                let durable =
-                    EntryId { term: self.log.term(persisted).unwrap_or(0), index: persisted };
-                let last_before_loss = EntryId { term, index };
-                if durable >= last_before_loss {
-                    self.loss = Loss::None;
-                }
-            }
-            Loss::Unknown => {
-                // The entry that the leader appended for this attempt must be applied here, and
-                // every other voter must have reported its term.
-                let Some(target) = self.recovery.target else { return };
-                let applied = self.log.applied();
-                let is_caught_up = target.term == self.term
-                    && applied >= target.index
-                    && self.log.term(applied) == Some(self.term);
-                let all_responded = self.conf.voters.iter().all(|voter| {
-                    *voter == self.id() || self.recovery.responses.contains_key(voter)
-                });
+        let Loss::Entries { term, index } = self.loss else { return };
 
-                if is_caught_up && all_responded && !self.halted {
-                    assert!(matches!(self.role, Role::Follower { .. }), "{:?}", self.soft_state());
-                    // We may have lost a vote in this term. Record one to avoid voting twice.
-                    if self.vote == 0 {
-                        self.vote = target.leader;
-                    }
-                    self.loss = Loss::None;
-                    self.announce_committed();
-                }
-            }
+        let persisted = self.log.persisted();
+        let durable = EntryId { term: self.log.term(persisted).unwrap_or(0), index: persisted };
+        if durable >= (EntryId { term, index }) {
+            self.loss = Loss::None;
         }
     }
 }

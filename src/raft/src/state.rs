@@ -80,6 +80,7 @@ pub struct Recovered {
     /// The last `Write::hard_state` that became durable.
     pub hard_state: HardState,
     /// The last `Write::loss`, or a worse loss that the driver has detected and made durable.
+    /// It must not be `Loss::Unknown`.
     pub loss: Loss,
     /// The configuration as of `applied`.
     pub conf_state: ConfState,
@@ -194,8 +195,6 @@ pub(super) struct State {
     /// is rescheduled when the leader appears to be down or a rejected candidate has a stale log.
     pub(super) election_timeout: u32,
     pub(super) rng: SplitMix,
-    /// Mixed into recovery nonces; see `RaftCore::set_entropy`.
-    pub(super) entropy: u64,
     /// Messages that can be sent immediately.
     pub(super) outbox: Vec<Message>,
     /// Messages to send once all state changes so far are durable.
@@ -250,15 +249,14 @@ pub(super) struct VoteInFlight {
     pub(super) vote: NodeId,
 }
 
-/// One attempt to recover from a `Loss`. A restart, or evidence of more loss, begins a new one.
+/// One attempt to recover from a `Loss`. A restart begins a new one, and so does a heartbeat that
+/// still counts on a lost entry.
 #[derive(Default)]
 pub(super) struct Recovery {
     /// Identifies this attempt, so that responses to an earlier one can be ignored.
     pub(super) nonce: u64,
     /// The last response of each member.
     pub(super) responses: BTreeMap<NodeId, RecoverResponse>,
-    /// The entry that the newest leader has appended for this attempt.
-    pub(super) target: Option<Target>,
     /// The number of consecutive ticks during which no voter could have won an election.
     pub(super) unelectable_ticks: u32,
 }
@@ -269,14 +267,6 @@ pub(super) struct RecoverResponse {
     pub(super) received_at: u64,
     /// `None` if the sender has a different set of voters than this member.
     pub(super) voter: Option<Voter>,
-}
-
-/// The entry that a member with `Loss::Unknown` must apply before it may vote again.
-#[derive(Clone, Copy)]
-pub(super) struct Target {
-    pub(super) leader: NodeId,
-    pub(super) term: Term,
-    pub(super) index: Index,
 }
 
 /// The part of a member's state that decides which candidates it may vote for.
@@ -294,6 +284,7 @@ impl State {
         let election = config.election_ticks;
         let heartbeat = config.heartbeat_ticks;
         assert!(election > heartbeat, "election {election} <= heartbeat {heartbeat}");
+        assert!(recovered.loss != Loss::Unknown, "a member with an unknown loss must not start");
 
         let hard = recovered.hard_state;
         let log = Log::new(
@@ -314,7 +305,6 @@ impl State {
         }
 
         let mut state = State {
-            entropy: 0,
             rng: SplitMix::new(config.seed ^ config.id.rotate_left(32)),
             config,
             term,
@@ -332,7 +322,7 @@ impl State {
             installing: false,
             violations: Vec::new(),
             halted: false,
-            loss: Loss::None,
+            loss: recovered.loss,
             written_loss: recovered.loss,
             recovery: Recovery::default(),
             ignored_pre_vote: None,
@@ -352,7 +342,7 @@ impl State {
 
         state.start_election_timer();
         if recovered.loss != Loss::None {
-            state.begin_recovery(recovered.loss);
+            state.begin_recovery();
             state.finish_recovery();
         }
         state
@@ -461,6 +451,7 @@ impl State {
         if violation.halts() {
             self.halted = true;
             self.leave_role();
+            self.outbox_after_write.clear();
         }
     }
 
@@ -499,7 +490,5 @@ fn must_persist_before_send(payload: &Payload) -> bool {
         Payload::Vote { .. }
             | Payload::VoteResponse { granted: true }
             | Payload::AppendResponse { reject: None, .. }
-            | Payload::RecoveringAppendResponse { reject: None, .. }
-            | Payload::Recover { .. }
     )
 }

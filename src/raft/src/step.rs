@@ -22,8 +22,7 @@ pub(super) fn is_plausible(message: &Message) -> bool {
             let prev = EntryId { term: *prev_term, index: *prev_index };
             prev.index <= NUMBER_MAX && are_consecutive(prev, entries, *term)
         }
-        Payload::AppendResponse { index, reject }
-        | Payload::RecoveringAppendResponse { index, reject } => {
+        Payload::AppendResponse { index, reject } => {
             *index <= NUMBER_MAX && reject.is_none_or(|hint| hint.index <= NUMBER_MAX)
         }
         Payload::Snapshot { index, term: snapshot_term, .. } => {
@@ -76,7 +75,6 @@ pub(super) fn is_term_neutral(payload: &Payload) -> bool {
         | Payload::VoteResponse { .. }
         | Payload::Append { .. }
         | Payload::AppendResponse { .. }
-        | Payload::RecoveringAppendResponse { .. }
         | Payload::Heartbeat { .. }
         | Payload::HeartbeatResponse { .. }
         | Payload::TimeoutNow
@@ -123,8 +121,16 @@ impl State {
             Payload::ReadIndexResponse { ctx, index } => {
                 self.handle_read_index_response(ctx, index);
             }
-            Payload::Committed { index, term } => self.handle_committed(index, term),
+            // The entry may have been committed in the sender's term. A leader of an earlier term
+            // may lack it, and a campaign in one must not use the configuration that it creates.
+            Payload::Committed { index, term: entry_term } => {
+                if term > self.term {
+                    self.become_follower(term, 0);
+                }
+                self.handle_committed(index, entry_term);
+            }
             Payload::Halted { last_index } => {
+                self.follower_halted(from);
                 self.report_violation(Violation::FollowerHalted { follower: from, last_index });
             }
             // The current leader lacks an entry that this member has committed.
@@ -134,14 +140,14 @@ impl State {
                 self.halt_on_divergence(from);
             }
             Payload::Recover { nonce, loss } => self.handle_recover(from, nonce, loss),
-            Payload::RecoverResponse { nonce, index, loss, last, voters } => {
+            Payload::RecoverResponse { nonce, loss, last, voters } => {
                 let (last_index, last_term) = last;
                 let last = EntryId { term: last_term, index: last_index };
 
                 // A corrupted disk may hold a stale configuration, so use the sender's state only
                 // if its voter set matches ours.
                 let voter = (voters == self.conf.voters).then_some(Voter { loss, last });
-                self.handle_recover_response(from, term, nonce, index, voter);
+                self.handle_recover_response(from, nonce, voter);
             }
             // Ignore a `Propose` or `BeyondLog` that failed its guard above.
             _ => {}
@@ -177,10 +183,7 @@ impl State {
                 self.handle_append(from, prev, commit, entries);
             }
             Payload::AppendResponse { index, reject } => {
-                self.handle_append_response(from, index, reject, false);
-            }
-            Payload::RecoveringAppendResponse { index, reject } => {
-                self.handle_append_response(from, index, reject, true);
+                self.handle_append_response(from, index, reject);
             }
             Payload::Heartbeat { commit, read_seq, matched: (index, term) } => {
                 self.handle_heartbeat(from, commit, read_seq, EntryId { term, index });
@@ -230,7 +233,6 @@ impl State {
             Payload::PreVoteResponse { granted: false }
             | Payload::VoteResponse { .. }
             | Payload::AppendResponse { .. }
-            | Payload::RecoveringAppendResponse { .. }
             | Payload::HeartbeatResponse { .. }
             | Payload::TimeoutNow
             | Payload::Propose { .. }
@@ -252,7 +254,7 @@ impl State {
     /// election.
     fn respond_to_stale(&mut self, message: &Message) {
         match message.payload {
-            Payload::Append { .. } | Payload::Heartbeat { .. } | Payload::Snapshot { .. } => {
+            Payload::Append { .. } | Payload::Heartbeat { .. } => {
                 // The response only has to carry the term; a rejection of index 0 changes no
                 // progress.
                 self.respond_to_append(message.from, 0, Some(RejectHint { index: 0, term: 0 }));
@@ -260,13 +262,11 @@ impl State {
             Payload::PreVote { .. } => {
                 self.send(message.from, Payload::PreVoteResponse { granted: false });
             }
-            Payload::Vote { .. } => {
-                self.send(message.from, Payload::VoteResponse { granted: false });
-            }
             Payload::PreVoteResponse { .. }
+            | Payload::Vote { .. }
+            | Payload::Snapshot { .. }
             | Payload::VoteResponse { .. }
             | Payload::AppendResponse { .. }
-            | Payload::RecoveringAppendResponse { .. }
             | Payload::HeartbeatResponse { .. }
             | Payload::TimeoutNow
             | Payload::Propose { .. }

@@ -11,7 +11,7 @@ use crate::message::{Index, NodeId, Term};
 #[allow(missing_docs)] // Each variant explains its fields.
 pub enum Violation {
     /// The log is missing entries up to `acknowledged`, which this member had acknowledged to
-    /// `leader`. It may have lost a vote too, so it enters `Loss::Unknown`.
+    /// `leader`, and no recorded `Loss` accounts for that. It may have lost a vote too.
     LostEntries { leader: NodeId, acknowledged: Index, last_index: Index },
     /// This member's committed entries, up to `commit`, conflict with those of `other`: the
     /// cluster's history has forked.
@@ -25,6 +25,9 @@ pub enum Violation {
     MajorityCorrupt,
     /// `follower` has halted and no longer participates.
     FollowerHalted { follower: NodeId, last_index: Index },
+    /// `member` is trying to recover from `Loss::Unknown`, as releases up to 1.0.0-rc.1 do. It gets
+    /// no response and never counts toward a quorum again.
+    UnrecoverablePeer { member: NodeId },
     /// `follower` has committed entries up to `index`, beyond the end of this leader's log.
     FollowerAhead { follower: NodeId, index: Index },
     /// `other` is a second leader in `term`.
@@ -38,9 +41,11 @@ impl Violation {
     /// member from starting again, because the damage may go undetected under a later leader.
     pub fn halts(self) -> bool {
         match self {
-            Violation::Diverged { .. } | Violation::UnknownLeader { .. } => true,
             Violation::LostEntries { .. }
-            | Violation::MajorityCorrupt
+            | Violation::Diverged { .. }
+            | Violation::UnknownLeader { .. } => true,
+            Violation::MajorityCorrupt
+            | Violation::UnrecoverablePeer { .. }
             | Violation::FollowerHalted { .. }
             | Violation::FollowerAhead { .. }
             | Violation::TwoLeaders { .. }

@@ -485,8 +485,8 @@ impl Builder<'_> {
             Event::CheckpointFallback => disk("starts from an older checkpoint"),
             Event::Corrupt { file } => disk(&format!("data file {file:x} is corrupt")),
             Event::LogRepaired => disk("replaces its damaged log"),
-            Event::Recovering { is_over: false, .. } => disk("has lost part of its log"),
-            Event::Recovering { is_over: true, .. } => disk("has recovered its log"),
+            Event::Recovering { is_over: false } => disk("has lost part of its log"),
+            Event::Recovering { is_over: true } => disk("has recovered its log"),
             Event::ScrubFoundCorruption => disk("scrub detects corruption"),
             Event::ValuesRepaired { values, .. } => Some((
                 MarkKind::Disk,

@@ -2,12 +2,15 @@
 
 use crate::binary;
 use crate::support::client::{put, status};
+use crate::support::files::flip_wal_value;
 use crate::support::members::{move_leader, start_three_members};
 use crate::support::timeouts::LONG_TIMEOUT;
 use crate::support::tools::ctl;
 use harness::{Cluster, Run};
 use std::process::Command;
 use std::time::Duration;
+
+const LOST_ENTRIES: &str = "has lost log entries that it acknowledged";
 
 /// Starts member 2 of `copies`, and asserts that it fails with `words` in its log before it serves.
 fn assert_exits(copies: &mut Cluster, flags: &[&str], words: &str) {
@@ -18,14 +21,13 @@ fn assert_exits(copies: &mut Cluster, flags: &[&str], words: &str) {
     assert!(!log.contains("ready to serve client requests"), "{log}");
 }
 
-/// A process on a copy of member 2's directory exits whether the original is running or down. It
-/// may replace the original only after the operator updates the member's peer URL.
+/// A process on an outdated copy of member 2's directory exits whether the original is running or
+/// down.
 #[tokio::test]
-async fn copy_exits_unless_the_member_is_moved_to_it() {
+async fn outdated_copy_exits() {
     // Only the leader that received an acknowledgment can detect its loss, so avoid elections.
     let (mut cluster, urls) = start_three_members(&["--election-timeout=3000"]).await;
     move_leader(&urls, 0).await;
-    let id = status(&urls[2]).await.unwrap().header.unwrap().member_id;
 
     let mut copies = Cluster::prepare(&binary(), 3, &[]).unwrap();
     cluster.kill(2).unwrap();
@@ -39,22 +41,54 @@ async fn copy_exits_unless_the_member_is_moved_to_it() {
     assert_exits(&mut copies, &[], "is already running at");
     assert_exits(&mut copies, &[&same_url], "is already running at");
 
-    // The second startup finds the loss in the vote files. The order matters: once peers have
-    // dialed the copy at its own URL, they keep doing so whatever it advertises.
+    // The second startup finds the halt file.
     cluster.kill(2).unwrap();
-    assert_exits(&mut copies, &[&same_url], "appears to be an outdated copy");
-    assert_exits(&mut copies, &[], "appears to be an outdated copy");
+    assert_exits(&mut copies, &[&same_url], LOST_ENTRIES);
+    assert_exits(&mut copies, &[], "has halted");
     assert!(!ctl(&urls[0], "member list").contains(&copies.members[2].client_url));
 
-    // Follow the error's advice for a real member.
-    ctl(&urls[0], &format!("member update {id:x} --peer-urls={}", copies.members[2].peer_url));
-    copies.spawn(2).unwrap();
-    copies.wait_ready(2, LONG_TIMEOUT).unwrap();
-    assert_eq!(ctl(&copies.members[2].client_url, "get key"), "key\nreal\n");
+    cluster.spawn(2).unwrap();
+    cluster.wait_ready(2, LONG_TIMEOUT).unwrap();
+    assert_eq!(ctl(&urls[2], "get key"), "key\nreal\n");
+}
 
-    // The old directory is now the copy, although its own member list still has the old URL.
-    assert_exits(&mut cluster, &[], "is already running at");
-    put(&copies.members[2].client_url, "key", "moved").await.unwrap();
+/// Moves member 2, stops it, and starts its old directory under the same leader. If that directory
+/// caught up, it could acknowledge a write that the moved member would later vote without.
+async fn assert_old_directory_halts(has_gap: bool) {
+    let (mut cluster, urls) = start_three_members(&["--election-timeout=3000"]).await;
+    move_leader(&urls, 0).await;
+    let id = status(&urls[2]).await.unwrap().header.unwrap().member_id;
+    for value in ["first value", "second value", "third value"] {
+        put(&urls[2], "key", value).await.unwrap();
+    }
+
+    let mut moved = Cluster::prepare(&binary(), 3, &[]).unwrap();
+    cluster.kill(2).unwrap();
+    Command::new("cp").arg("-r").args([&cluster.members[2].dir, &moved.members[2].dir]).run_ok();
+    if has_gap {
+        flip_wal_value(&cluster.members[2].dir, "first value");
+        ctl(&urls[0], &format!("member update {id:x} --peer-urls={}", moved.members[2].peer_url));
+    }
+    moved.spawn(2).unwrap();
+    moved.wait_ready(2, LONG_TIMEOUT).unwrap();
+    put(&moved.members[2].client_url, "key", "after the move").await.unwrap();
+
+    moved.kill(2).unwrap();
+    assert_exits(&mut cluster, &[], LOST_ENTRIES);
+
+    moved.spawn(2).unwrap();
+    moved.wait_ready(2, LONG_TIMEOUT).unwrap();
+    assert_eq!(ctl(&moved.members[2].client_url, "get key"), "key\nafter the move\n");
+}
+
+#[tokio::test]
+async fn old_directory_halts_while_the_moved_member_is_down() {
+    assert_old_directory_halts(/* has_gap */ false).await;
+}
+
+#[tokio::test]
+async fn old_directory_with_a_gap_in_its_log_halts() {
+    assert_old_directory_halts(/* has_gap */ true).await;
 }
 
 #[tokio::test]
@@ -71,7 +105,8 @@ async fn moved_member_keeps_running_when_its_old_directory_restarts() {
 
     // Every write now needs member 2, and the leader could catch up the old directory.
     cluster.kill(1).unwrap();
-    assert_exits(&mut cluster, &[], "is an outdated copy");
+    // The probe and the heartbeat race, and both of their messages point to this page.
+    assert_exits(&mut cluster, &[], "docs/operations/copies.md");
     put(&moved.members[2].client_url, "key", "after the old directory").await.unwrap();
 
     // The moved member must also survive without a leader.

@@ -1,5 +1,5 @@
-//! WAL corruption. A member with healthy peers repairs itself. A single-member cluster or a corrupt
-//! majority stops, and `detcdutl salvage` recovers the remaining data.
+//! WAL corruption. A member with healthy peers repairs itself or rejoins. A single-member cluster
+//! or a corrupt majority stops, and `detcdutl salvage` recovers the remaining data.
 
 use crate::binary;
 use crate::support::client::{get_request, keys_with_prefix, kv, with_timeout};
@@ -7,10 +7,10 @@ use crate::support::client::{leader, put, put_request, status, wait_writable};
 use crate::support::files::{
     checkpoint_files, edit_wal, flip_wal_end, flip_wal_value, last_segment,
 };
-use crate::support::members::{start_three_members, wait_for_state};
-use crate::support::tools::{restore, salvage};
+use crate::support::members::{assert_start_fails, start_three_members, wait_for_state};
+use crate::support::tools::{rejoin, restore, salvage};
 use crate::support::values::defragment;
-use harness::{Cluster, eventually_async};
+use harness::{Cluster, Run, eventually_async};
 use rand::SeedableRng;
 use rand::distr::{Alphanumeric, SampleString};
 use rand::rngs::SmallRng;
@@ -34,7 +34,29 @@ fn zero_tail(dir: &Path) {
 }
 
 #[tokio::test]
-async fn follower_repairs_every_kind_of_wal_corruption() {
+async fn follower_repairs_the_middle_of_its_wal() {
+    let (mut cluster, urls) = start_three_members(&[]).await;
+    let victim = (leader(&urls, TIMEOUT).await.unwrap() + 1) % 3;
+    let dir = cluster.members[victim].dir.clone();
+    fill(&urls[victim]).await;
+
+    cluster.kill(victim).unwrap();
+    flip_wal_value(&dir, "value-20");
+    cluster.spawn(victim).unwrap();
+
+    cluster.wait_for_log(victim, "has recovered its lost log data", TIMEOUT).await;
+    wait_for_state(&urls[victim], "serving").await;
+    assert_eq!(keys_with_prefix(&urls[victim], "key/").await.len(), KEYS);
+    eventually_async(TIMEOUT, "the damaged segments are removed", async || {
+        let mut names = fs::read_dir(dir.join("member/wal")).unwrap().map(|it| it.unwrap().path());
+        !names.any(|name| name.extension().is_some_and(|extension| extension == "damaged"))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn follower_that_has_lost_the_end_of_its_wal_stops_and_rejoins() {
+    // Only the leader that received an acknowledgment can detect its loss, so avoid elections.
     let (mut cluster, urls) = start_three_members(&["--election-timeout=4000"]).await;
     let leader_index = leader(&urls, TIMEOUT).await.unwrap();
     let victim = (leader_index + 1) % 3;
@@ -42,11 +64,9 @@ async fn follower_repairs_every_kind_of_wal_corruption() {
 
     // Each case corrupts the WAL, and has a message that the member must then log.
     type Corruption = fn(&Path);
-    let corruptions: [(Corruption, &str); 5] = [
-        (|dir| flip_wal_value(dir, "value-20"), "will not campaign until"),
-        (flip_wal_end, "does not count toward quorum"),
+    let corruptions: [(Corruption, &str); 3] = [
         (zero_tail, "has lost log entries"),
-        (|dir| fs::remove_file(last_segment(dir)).unwrap(), "missing WAL segment"),
+        (flip_wal_end, "can't read its vote or the end of its log"),
         (|dir| fs::remove_dir_all(dir.join("member/wal")).unwrap(), "missing WAL segment"),
     ];
 
@@ -54,21 +74,18 @@ async fn follower_repairs_every_kind_of_wal_corruption() {
         fill(&urls[victim]).await;
         cluster.kill(victim).unwrap();
         corrupt(&dir);
+        assert_start_fails(&mut cluster, victim, &[], text);
+        assert_start_fails(&mut cluster, victim, &[], "detcdctl member rejoin");
 
+        rejoin(&urls[leader_index], &cluster.members[victim]).run_ok();
         cluster.spawn(victim).unwrap();
-        cluster.wait_for_log(victim, text, TIMEOUT).await;
-        cluster.wait_for_log(victim, "has recovered its lost log data", TIMEOUT).await;
-        wait_for_state(&urls[victim], "serving").await;
+        cluster.wait_ready(victim, TIMEOUT).unwrap();
+        rejoin(&urls[leader_index], &cluster.members[victim]).run_ok();
         assert_eq!(keys_with_prefix(&urls[victim], "key/").await.len(), KEYS, "after {text}");
     }
 
     cluster.kill(leader_index).unwrap();
-    assert!(
-        wait_writable(&urls[victim], TIMEOUT).await,
-        "repaired member should count toward quorum"
-    );
-    let names = fs::read_dir(dir.join("member/wal")).unwrap().map(|it| it.unwrap().file_name());
-    assert!(!names.into_iter().any(|name| name.to_string_lossy().ends_with(".damaged")));
+    assert!(wait_writable(&urls[victim], TIMEOUT).await, "new member should count toward quorum");
 }
 
 #[tokio::test]
@@ -258,7 +275,7 @@ async fn corrupt_majority_exits_unless_provably_nothing_is_lost() {
     let damaged = [(intact + 1) % 3, (intact + 2) % 3];
 
     // Stop all members with identical logs, then restart them with two of the logs corrupted.
-    let mut restart = async |corrupt: fn(&Path)| {
+    let mut restart = async |corrupt: fn(&Path), text: &str| {
         fill(&urls[intact]).await;
         for url in &urls {
             keys_with_prefix(url, "key/").await;
@@ -272,23 +289,26 @@ async fn corrupt_majority_exits_unless_provably_nothing_is_lost() {
         for member in 0..3 {
             cluster.spawn(member).unwrap();
         }
-        cluster.wait_for_log(damaged[0], "WAL is damaged", TIMEOUT).await;
+        cluster.wait_for_log(damaged[0], text, TIMEOUT).await;
     };
 
     // After corruption in the middle of a log, its end is still known.
-    restart(|dir| flip_wal_value(dir, "value-20")).await;
+    restart(|dir| flip_wal_value(dir, "value-20"), "WAL is damaged").await;
     for url in &urls {
         wait_for_state(url, "serving").await;
     }
 
     // After corruption at the end, any number of entries may be lost.
-    restart(flip_wal_end).await;
+    restart(flip_wal_end, "docs/runbooks/disaster.md").await;
     for member in &damaged {
-        assert_exits_with(&mut cluster, *member, "none can be elected");
+        assert!(cluster.wait_exit(*member, TIMEOUT).unwrap().is_some());
     }
 
-    // The operator can still force a new cluster from one of the damaged members.
+    // The operator can still force a new cluster from one of the damaged members, but not start it
+    // as a member of the old one.
     cluster.kill(intact).unwrap();
+    salvage(&cluster.members[damaged[0]].dir, &["--write"]);
+    assert_start_fails(&mut cluster, damaged[0], &[], "records that the member has lost");
     cluster.spawn_with(damaged[0], &["--force-new-cluster"]).unwrap();
     cluster.wait_ready(damaged[0], TIMEOUT).unwrap();
     assert_eq!(keys_with_prefix(&urls[damaged[0]], "key/").await.len(), KEYS);

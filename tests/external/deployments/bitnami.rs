@@ -43,9 +43,8 @@ pub(super) fn run(deployment: &mut Deployment) -> Result<()> {
 
     deployment.stop(3)?;
     fs::remove_dir_all(deployment.nodes[3].dir.join("member/wal"))?;
-    let is_detcd = deployment.programs.name == "detcd";
     let has_kept_data = restart(deployment, 3, &THREE)?;
-    ensure!(has_kept_data == is_detcd, "only detcd recovers from a lost log");
+    ensure!(!has_kept_data, "a member without a log has kept its ID");
     deployment.expect_cluster(&FOUR, "first")?;
 
     recover(deployment)?;

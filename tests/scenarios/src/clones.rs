@@ -1,7 +1,14 @@
 //! A process on a copy of a member's disk exits without affecting the cluster.
 
-use crate::support::{assert_keys, put_keys, restart_and_wait};
+use crate::support::{assert_keys, put_keys, restart_and_wait, value};
 use sim_scenario::*;
+
+const LOST_ENTRIES: &str = "has lost log entries that it acknowledged";
+
+/// Whether a process has exited because of the probe, or halted because of the leader's heartbeat.
+fn is_outdated(error: &str) -> bool {
+    error.contains("outdated copy") || error.contains(LOST_ENTRIES)
+}
 
 #[test]
 fn clones_of_running_members_exit() {
@@ -28,7 +35,7 @@ fn outdated_clone_does_not_replace_a_stopped_member() {
         cluster.stop(follower).await;
 
         let error = timeout(secs(20), cluster.run_clone(follower, &copy)).await.unwrap();
-        assert!(error.contains("appears to be an outdated copy"), "{error}");
+        assert!(error.contains(LOST_ENTRIES), "{error}");
 
         restart_and_wait(&cluster, follower).await;
         assert_keys(&client, 3).await;
@@ -46,7 +53,7 @@ fn outdated_clone_that_advertises_the_listed_url_does_not_replace_a_stopped_memb
         cluster.stop(follower).await;
 
         let error = timeout(secs(20), cluster.run_clone_with_same_flags(follower, &copy)).await;
-        assert!(error.is_some_and(|error| error.contains("appears to be an outdated copy")));
+        assert!(error.is_some_and(|error| error.contains(LOST_ENTRIES)));
 
         restart_and_wait(&cluster, follower).await;
         assert_keys(&client, 3).await;
@@ -73,10 +80,10 @@ fn assert_old_directory_exits(leader: Member, updates_flags: bool) {
         // A write that is forwarded to the old process is lost, so the client must retry.
         let client = cluster.client(0).with_timeout(secs(1));
 
-        // A service manager restarts the process, which may have recorded its loss by then.
+        // A service manager restarts the process, which may have halted by then.
         for _ in 0..3 {
             let error = timeout(secs(5), cluster.run_old_directory(2, &old_directory)).await;
-            assert!(error.is_some_and(|error| error.contains("outdated copy")));
+            assert!(error.is_some_and(|error| is_outdated(&error)));
             eventually(secs(5), async || client.put("k", "v").await.is_ok()).await;
         }
         assert_keys(&cluster.client(2), 3).await;
@@ -99,7 +106,7 @@ fn old_directory_of_a_moved_leader_exits() {
     assert_old_directory_exits(2, /* updates_flags */ true);
 }
 
-/// No probe can find the moved member, so only the peers' member list reveals the old directory.
+/// No probe can find the moved member, so only the leader's heartbeat reveals the old directory.
 #[test]
 fn old_directory_does_not_replace_a_moved_member_that_is_down() {
     Scenario::new().run(async |cluster| {
@@ -114,10 +121,10 @@ fn old_directory_does_not_replace_a_moved_member_that_is_down() {
         put_keys(&cluster.client(2), 3).await;
         cluster.stop(2).await;
 
-        // The second start finds the loss that the first one has recorded.
+        // The second start finds the halt file of the first one.
         for _ in 0..2 {
             let error = timeout(secs(10), cluster.run_old_directory(2, &old_directory)).await;
-            assert!(error.is_some_and(|error| error.contains("appears to be an outdated copy")));
+            assert!(error.is_some_and(|error| error.contains(LOST_ENTRIES)));
         }
 
         // The moved member has lost nothing, so it can form a quorum with m0.
@@ -126,6 +133,45 @@ fn old_directory_does_not_replace_a_moved_member_that_is_down() {
         eventually(secs(10), async || client.put("k", "v").await.is_ok()).await;
         assert_keys(&cluster.client(2), 3).await;
     });
+}
+
+/// Peers still dial the old address. If the old directory caught up, it could acknowledge a write
+/// that the moved member would later vote without.
+fn assert_old_directory_halts_while_the_moved_member_is_down(has_gap: bool) {
+    Scenario::new().run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        put_keys(&cluster.client(2), 3).await;
+
+        cluster.crash(2);
+        let segment = cluster.files(2, ".wal").remove(0);
+        let offset = segment.find(&value(0)).unwrap();
+        let toggle_gap = || has_gap.then(|| segment.flip_bit(offset));
+        toggle_gap();
+        let old_directory = cluster.copy_disk(2);
+        toggle_gap();
+        restart_and_wait(&cluster, 2).await;
+
+        cluster.move_member(2, /* updates_flags */ true);
+        sleep(secs(5)).await;
+        put_keys(&cluster.client(2), 6).await;
+        cluster.stop(2).await;
+
+        let error = timeout(secs(10), cluster.run_old_directory(2, &old_directory)).await;
+        assert!(error.is_some_and(|error| error.contains(LOST_ENTRIES)));
+
+        restart_and_wait(&cluster, 2).await;
+        assert_keys(&cluster.client(2), 6).await;
+    });
+}
+
+#[test]
+fn old_directory_at_the_listed_url_halts() {
+    assert_old_directory_halts_while_the_moved_member_is_down(/* has_gap */ false);
+}
+
+#[test]
+fn old_directory_with_a_gap_in_its_log_halts() {
+    assert_old_directory_halts_while_the_moved_member_is_down(/* has_gap */ true);
 }
 
 /// The old directory and m1 both lack the last writes, and would otherwise form a quorum.

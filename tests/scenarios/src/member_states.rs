@@ -73,7 +73,7 @@ fn graceful_shutdown_completes_all_accepted_writes() {
 }
 
 #[test]
-fn member_with_a_rolled_back_disk_recovers_and_no_write_is_lost() {
+fn member_with_a_rolled_back_disk_halts_and_no_write_is_lost() {
     Scenario::new().run(async |cluster| {
         cluster.move_leader(0).await.unwrap();
         let copy = cluster.copy_disk(1);
@@ -82,21 +82,20 @@ fn member_with_a_rolled_back_disk_recovers_and_no_write_is_lost() {
 
         cluster.roll_back_disk(1, &copy);
         cluster.restart(1);
-        wait_for_state(&cluster.client(1), "recovering").await;
-        assert!(cluster.log(1).contains("has lost log entries"));
+        let reason = cluster.wait_for_exit(1).await;
+        assert!(reason.contains("has lost log entries"), "{reason}");
         cluster.client(0).put("k", "v").await.expect_err("m1 should not count toward quorum");
 
         // On the second restart, there is no leader to reveal the data loss.
         cluster.crash(0);
-        cluster.restart(1);
         cluster.restart(2);
-        sleep(secs(3)).await;
-        assert!(has_state(&cluster.client(1), "recovering").await);
+        cluster.restart(1);
+        let reason = cluster.wait_for_exit(1).await;
+        assert!(reason.contains("has halted"), "{reason}");
         assert!(has_state(&cluster.client(2), "catching-up").await);
 
-        cluster.heal().await;
+        restart_and_wait(&cluster, 0).await;
         assert_keys(&cluster.client(2), 20).await;
-        wait_for_state(&cluster.client(1), "serving").await;
     });
 }
 

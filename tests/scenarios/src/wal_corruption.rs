@@ -15,8 +15,15 @@ fn corrupt_first_put(cluster: &Cluster) {
     segment.flip_bit(segment.find(&value(0)).unwrap());
 }
 
+/// The contents of a stopped member's log and vote files.
+fn log_files(cluster: &Cluster, member: Member) -> Vec<Vec<u8>> {
+    let files = [".wal", "vote.0", "vote.1"].map(|suffix| cluster.files(member, suffix));
+    files.iter().flatten().map(File::read).collect()
+}
+
+/// Its `--initial-cluster` lists only itself, so it could otherwise bootstrap a second cluster.
 #[test]
-fn bootstrap_member_rejoins_its_peers_after_losing_its_wal() {
+fn bootstrap_member_does_not_start_after_losing_its_wal() {
     let scenario = Scenario::new().members(1).spare_members(2).flag("strict-reconfig-check", false);
     scenario.run(async |cluster| {
         let client = cluster.client(0);
@@ -28,11 +35,54 @@ fn bootstrap_member_rejoins_its_peers_after_losing_its_wal() {
 
         cluster.crash(0);
         last_segment(&cluster, 0).delete();
+        cluster.restart(0);
+
+        let reason = cluster.wait_for_exit(0).await;
+        assert!(reason.contains("detcdctl member rejoin"), "{reason}");
+        eventually(secs(10), async || cluster.client(1).put("k", "v").await.is_ok()).await;
+        assert_keys(&cluster.client(1), KEYS).await;
+    });
+}
+
+/// Flipping the bits back stands for a read error that lasts for only one start.
+#[test]
+fn majority_that_cannot_read_its_votes_once_changes_nothing() {
+    Scenario::new().run(async |cluster| {
+        put_keys(&cluster.client(0), KEYS).await;
+
+        for member in [0, 1] {
+            cluster.crash(member);
+            let intact = log_files(&cluster, member);
+            let votes = ["vote.0", "vote.1"].map(|name| cluster.files(member, name).remove(0));
+            votes.iter().for_each(|file| file.flip_bit(40));
+
+            cluster.restart(member);
+            let reason = cluster.wait_for_exit(member).await;
+            assert!(reason.contains("start the member again"), "{reason}");
+
+            votes.iter().for_each(|file| file.flip_bit(40));
+            assert_eq!(log_files(&cluster, member), intact);
+        }
+
+        cluster.restart(0);
+        restart_and_wait(&cluster, 1).await;
+        eventually(secs(10), async || cluster.client(1).put("k", "v").await.is_ok()).await;
+        assert_keys(&cluster.client(1), KEYS).await;
+    });
+}
+
+#[test]
+fn member_with_a_gap_in_its_log_recovers_from_the_leader() {
+    Scenario::new().run(async |cluster| {
+        cluster.move_leader(1).await.unwrap();
+        put_keys(&cluster.client(0), KEYS).await;
+
+        cluster.crash(0);
+        corrupt_first_put(&cluster);
         restart_and_wait(&cluster, 0).await;
 
         cluster.wait_for_log(0, "has recovered its lost log data").await;
-        wait_for_state(&client, "serving").await;
-        assert_keys(&client, KEYS).await;
+        assert_keys(&cluster.client(0), KEYS).await;
     });
 }
 

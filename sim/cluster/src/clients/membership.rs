@@ -7,6 +7,7 @@
 use crate::caller::Caller;
 use crate::event_log::SharedEventLog;
 use crate::members::cluster::{Changes, Cluster, Stop, StopKind};
+use crate::members::waiting::limit;
 use crate::network::addresses::{peer_url, second_peer_url};
 use crate::owned::AbortOnDrop;
 use detcd_proto::Error;
@@ -21,6 +22,7 @@ use sim_check::history::calls::Request;
 use sim_check::history::rejections::error_of;
 use sim_check::history::requests;
 use sim_machine::random::SimRng;
+use sim_machine::time::{Nanos, SECOND};
 use sim_plan::fault::{Action, Fault, Target};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,6 +32,8 @@ use tonic::{Code, Status};
 const ATTEMPTS: u64 = 15;
 /// How long an operator waits for a response.
 const TIMEOUT: Duration = Duration::from_secs(4);
+/// How long the leader wants its peers to be connected before it accepts a change, as in etcd.
+const HEALTH_WAIT: Nanos = 5 * SECOND;
 /// The time between two checks for added members.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -87,20 +91,10 @@ pub fn may_join_later(cluster: &Cluster, stop: &Stop) -> bool {
 pub async fn change(cluster: &Cluster, action: &Action) {
     let mut changes = cluster.changes().lock().await;
 
-    let mut caller = Caller::new(cluster);
-    caller.timeout = TIMEOUT;
-    let node = cluster.client_node(caller.client);
     let label = format!("nemesis/members at {}", action.at_ms);
-    let operator = Operator {
-        caller,
-        cluster: cluster.clone(),
-        event_log: cluster.event_log().clone(),
-        rng: SimRng::new(cluster.plan().seed, &label),
-        sends_to_two_members: SimRng::new(cluster.plan().seed, &format!("{label}, twice"))
-            .chance(500),
-        raises_alarm: SimRng::new(cluster.plan().seed, &format!("{label}, alarm")).chance(250),
-        unconfirmed_adds: changes.unconfirmed_adds.clone(),
-    };
+    let mut operator = Operator::new(Caller::new(cluster), &label);
+    operator.unconfirmed_adds = changes.unconfirmed_adds.clone();
+    let node = cluster.client_node(operator.caller.client);
 
     // The membership counts as uncertain until the operator reports back.
     let was_certain = !changes.has_unconfirmed_change;
@@ -115,6 +109,37 @@ pub async fn change(cluster: &Cluster, action: &Action) {
     if let Ok(result) = reported.await {
         *changes = result;
     }
+}
+
+/// Replaces a halted member in a healed cluster with the steps of `detcdctl member rejoin`: removes
+/// it, adds a learner in `slot`, starts that learner and promotes it. Returns whether all of them
+/// succeeded.
+pub async fn replace_halted(cluster: &Cluster, halted: usize, slot: usize) -> bool {
+    cluster
+        .run_client(move |caller| async move {
+            let mut operator = Operator::new(caller, &format!("replace m{halted}"));
+            let cluster = operator.cluster.clone();
+
+            // The leader accepts a change only once its peers have been connected for a while.
+            let until = cluster.event_log().now() + HEALTH_WAIT + limit(&cluster.plan().options);
+            while !(operator.remove(halted).await
+                && operator.add(slot, /* is_learner */ true).await)
+            {
+                if cluster.event_log().now() > until {
+                    return false;
+                }
+            }
+
+            cluster.start_added(slot);
+            let until = cluster.event_log().now() + HEALTH_WAIT + limit(&cluster.plan().options);
+            while !operator.promote(slot).await {
+                if cluster.event_log().now() > until {
+                    return false;
+                }
+            }
+            true
+        })
+        .await
 }
 
 /// Reads at a joining member for a second. It must not serve from its initial empty state, in which
@@ -151,6 +176,22 @@ struct Operator {
 }
 
 impl Operator {
+    /// `label` names the operator's random streams.
+    fn new(mut caller: Caller, label: &str) -> Operator {
+        caller.timeout = TIMEOUT;
+        let cluster = caller.cluster.clone();
+        let seed = cluster.plan().seed;
+        Operator {
+            caller,
+            event_log: cluster.event_log().clone(),
+            cluster,
+            rng: SimRng::new(seed, label),
+            sends_to_two_members: SimRng::new(seed, &format!("{label}, twice")).chance(500),
+            raises_alarm: SimRng::new(seed, &format!("{label}, alarm")).chance(250),
+            unconfirmed_adds: BTreeSet::new(),
+        }
+    }
+
     /// Makes the change, and returns what is known about the membership afterwards. `was_certain`
     /// says that all earlier changes are known to have succeeded.
     async fn execute(mut self, fault: Fault, was_certain: bool) -> Changes {

@@ -18,7 +18,8 @@ impl SharedEventLog {
     pub(crate) fn prepare(&self, plan: &Plan) {
         let mut event_log = self.lock();
         event_log.history.limits = sim_check::history::Limits::of(&plan.options);
-        event_log.ledger = Ledger::new(Timing::of(plan), plan.options.members, plan.slots());
+        let slots = plan.replacement_slots().end;
+        event_log.ledger = Ledger::new(Timing::of(plan), plan.options.members, slots);
 
         // DNS faults are options rather than actions, so no fault task records them.
         if let Some(names) = plan.options.host_names {

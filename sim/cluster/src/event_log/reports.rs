@@ -496,7 +496,7 @@ impl SharedEventLog {
     /// Handles the events about finding and repairing damage in the log or in data files.
     fn record_corruption(&self, member: usize, event: &Event) {
         self.line(format_args!("m{member} {event:?}"));
-        if let Event::Recovering { is_over, .. } = event {
+        if let Event::Recovering { is_over } = event {
             self.lock().members[member].is_recovering = !is_over;
         }
         if let Event::Corrupt { file } | Event::FileRepaired { file } = event {
@@ -506,9 +506,8 @@ impl SharedEventLog {
         self.reach(match event {
             Event::CheckpointFallback => "fell back to an older checkpoint",
             Event::LogRepaired => "WAL rewritten",
-            Event::Recovering { is_over: false, counts: true } => "hole in the log",
-            Event::Recovering { is_over: false, counts: false } => "log tail or vote lost",
-            Event::Recovering { is_over: true, .. } => "recovered from data loss",
+            Event::Recovering { is_over: false } => "hole in the log",
+            Event::Recovering { is_over: true } => "recovered from data loss",
             Event::Corrupt { .. } => "data file corrupt",
             Event::ScrubFoundCorruption => "scrub found corruption",
             Event::ValuesRepaired { .. } => "value repaired",

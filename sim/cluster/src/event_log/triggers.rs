@@ -58,16 +58,14 @@ pub(super) fn trigger_event(event: &Event) -> Option<TriggerEvent> {
         Event::Transfer(Transfer::Ended) => TriggerEvent::TransferEnded,
         Event::Installed { .. } => TriggerEvent::Installed,
         Event::Integrity { integrity: Integrity::Quarantined, .. }
-        | Event::Recovering { is_over: false, .. }
+        | Event::Recovering { is_over: false }
         | Event::CheckpointFallback
         | Event::Corrupt { .. }
         | Event::ScrubFoundCorruption => TriggerEvent::DamageFound,
         Event::LogRepaired | Event::ValuesRepaired { .. } | Event::FileRepaired { .. } => {
             TriggerEvent::Repaired
         }
-        Event::Recovering { is_over: true, .. } | Event::Integrity { .. } => {
-            TriggerEvent::Recovered
-        }
+        Event::Recovering { is_over: true } | Event::Integrity { .. } => TriggerEvent::Recovered,
         Event::SyncStalled { .. } => TriggerEvent::SyncStalled,
         Event::PeerLost { .. } | Event::PeerDown { .. } => TriggerEvent::PeerLost,
         Event::PeerBack { .. } => TriggerEvent::PeerBack,

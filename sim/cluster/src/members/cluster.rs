@@ -150,7 +150,7 @@ impl Cluster {
         let (stops, stopped) = mpsc::unbounded_channel();
         let traffic_faults = TrafficFaults::default();
         let mut members = Vec::new();
-        for member in 0..plan.slots() {
+        for member in 0..plan.replacement_slots().end {
             let clock = new_clock(plan, member);
             let label = format!("disk/{member}");
             let disk = SimDisk::new(plan.seed, &label, healthy_disk(&plan.options));
@@ -263,8 +263,8 @@ impl Cluster {
         &self.inner.event_log
     }
 
-    /// The maximum number of members in this run (`Plan::slots`), including those that are not
-    /// added yet or already removed. `current` returns the actual membership.
+    /// The maximum number of members in this run, including those that are not added yet or
+    /// already removed. `current` returns the actual membership.
     pub fn slot_count(&self) -> usize {
         self.inner.members.len()
     }
@@ -724,11 +724,11 @@ fn new_clock(plan: &Plan, member: usize) -> SimClock {
     clock
 }
 
-/// The number of disk faults that may cause a member to exit. A full disk may prevent startup, but
-/// neither a full disk nor a failed read stops a running member.
+/// The number of disk faults that may cause a member to exit. A full disk or a temporary read error
+/// may prevent startup, but neither stops a running member.
 fn fatal_faults(counters: DiskCounters, at_start: bool) -> u64 {
-    let full = if at_start { counters.full } else { 0 };
-    counters.failed_writes + counters.failed_syncs + full + counters.misdirected
+    let startup = if at_start { counters.full + counters.temporary_read_errors } else { 0 };
+    counters.failed_writes + counters.failed_syncs + startup + counters.misdirected
 }
 
 /// Cuts the power of a disk, and returns what was lost.

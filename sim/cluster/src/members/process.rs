@@ -13,6 +13,7 @@ use detcd_env::log::MemOutput;
 use detcd_env::{Env, ProcessSignal, SeededSecrets};
 use detcd_server::{Handle as ServerHandle, StartError, StopReason};
 use detcd_state::apply::operations::FEATURE_VERSION;
+use detcd_storage::LOST_ENTRIES;
 use detcd_timeline::record::EventKind;
 use sim_check::causes::Cause;
 use sim_check::guarantee::Guarantee;
@@ -81,7 +82,7 @@ pub struct SlotState {
     /// Whether the process has received a shutdown signal.
     pub is_terminated: bool,
     /// Whether the last process exited on its own.
-    pub(super) has_exited: bool,
+    pub has_exited: bool,
     /// Why the current process's server failed to start, if it did.
     start_error: Option<StopKind>,
     /// The member listens for peers on `SECOND_PEER_PORT` instead of its original port.
@@ -131,7 +132,7 @@ pub enum StopKind {
     NoMemberList,
     /// A new member received responses from several clusters.
     SeveralClusters,
-    /// Startup failed because of damaged files.
+    /// Startup failed because of damaged files, or the leader proved that the log has lost entries.
     Damage,
     /// A failure that only a disk fault can explain.
     Failure,
@@ -142,6 +143,7 @@ impl From<&StopReason> for StopKind {
         match reason {
             StopReason::Requested => StopKind::Requested,
             StopReason::Removed => StopKind::Removed,
+            StopReason::Failed(text) if text.starts_with(LOST_ENTRIES) => StopKind::Damage,
             StopReason::Disk(_) | StopReason::Failed(_) => StopKind::Failure,
         }
     }
@@ -156,6 +158,7 @@ impl From<&StartError> for StopKind {
             }
             StartError::SeveralClusters(_) => StopKind::SeveralClusters,
             StartError::Storage(error) if error.is_corruption() => StopKind::Damage,
+            StartError::DataLost(_) | StartError::Halted(_) => StopKind::Damage,
             _ => StopKind::Failure,
         }
     }

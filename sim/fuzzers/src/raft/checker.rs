@@ -1,10 +1,8 @@
 //! Checks Raft's invariants by observing each member's `RaftCore` and disk.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use detcd_raft::{
-    Entry, EntryKind, Index, Loss, Message, NodeId, Payload, RaftCore, RoleKind, Term,
-};
+use detcd_raft::{Entry, EntryKind, Index, Message, NodeId, Payload, RaftCore, RoleKind, Term};
 
 use crate::raft::disk::Image;
 use crate::raft::violation::Violation;
@@ -20,16 +18,6 @@ struct ObservedState {
     held_index: Index,
     /// Whether the member was a candidate or pre-candidate.
     campaigns: bool,
-    /// Whether it has `Loss::Unknown`, and so may have forgotten votes.
-    is_recovering: bool,
-}
-
-/// A vote that a member has sent.
-#[derive(Clone, Copy)]
-struct Vote {
-    candidate: NodeId,
-    /// The term and index of the candidate's last entry when it requested the vote.
-    last_entry: (Term, Index),
 }
 
 /// Records each leader, entry and vote when it first appears, and compares all later ones with it.
@@ -42,13 +30,11 @@ pub(crate) struct Checker {
     /// term of the first member to commit it.
     committed: Vec<(Entry, Term)>,
     applied: BTreeMap<Index, Entry>,
-    /// Binding votes, keyed by term and voter.
-    votes: BTreeMap<(Term, NodeId), Vote>,
-    /// The last log term and index of each vote request, keyed by term and candidate.
-    campaigns: BTreeMap<(Term, NodeId), (Term, Index)>,
+    /// The highest index that was committed in each term.
+    commit_by_term: BTreeMap<Term, Index>,
+    /// The candidate of each vote that was sent, keyed by term and voter.
+    votes: BTreeMap<(Term, NodeId), NodeId>,
     seen: BTreeMap<NodeId, ObservedState>,
-    /// Members that have ever lost their persisted vote.
-    lost_votes: BTreeSet<NodeId>,
 }
 
 /// The index of the snapshot that the initial members start with.
@@ -73,17 +59,8 @@ impl Checker {
     pub(crate) fn started(&mut self, core: &RaftCore) -> Result<(), Violation> {
         let id = core.id();
         let hard_state = core.hard_state();
-        let knows_its_vote = core.loss() != Loss::Unknown;
-        if !knows_its_vote {
-            self.lost_votes.insert(id);
-        }
-
-        // After a member has recovered from losing its vote, it records the leader as its vote,
-        // even if it had voted for another candidate.
-        let may_differ = self.lost_votes.contains(&id) && hard_state.vote != 0;
-        for ((term, voter), Vote { candidate, .. }) in self.votes.range((hard_state.term, id)..) {
-            let is_kept = hard_state.vote == *candidate || may_differ;
-            if *voter == id && knows_its_vote && (*term > hard_state.term || !is_kept) {
+        for ((term, voter), candidate) in self.votes.range((hard_state.term, id)..) {
+            if *voter == id && (*term > hard_state.term || hard_state.vote != *candidate) {
                 return Err(Violation::MonotonicVote(format!(
                     "{id} voted for {candidate} in {term}, but restarted with {hard_state:?}"
                 )));
@@ -94,11 +71,14 @@ impl Checker {
             term: hard_state.term,
             vote: hard_state.vote,
             commit: core.commit_index(),
-            is_recovering: !knows_its_vote,
             ..ObservedState::default()
         };
         self.seen.insert(id, seen);
-        Ok(())
+
+        // The one exception to `check_commit_term`: a crash can leave a checkpoint on disk without
+        // the term that committed it. See "A remaining false halt" in `docs/internals/raft.md`.
+        self.record_commit(core.term(), core.applied_index());
+        self.check_commit_term(core)
     }
 
     /// Runs all checks on a member after it has handled an input. `image` returns the durable
@@ -113,51 +93,28 @@ impl Checker {
         self.check_leader(core)?;
         self.check_persisted(core, image(core.id()))?;
         self.check_commit(core, image)?;
-        self.check_forgotten_votes(core)?;
         self.check_kept(core)
     }
 
-    /// Checks the votes that a member cast in terms above its current one once it has recovered
-    /// from losing them, since it may now vote in those terms again.
-    ///
-    /// As `docs/internals/raft.md` explains, such a vote is harmless only if the candidate could
-    /// not report the term (it lost the term too, or was removed) and its campaign can never
-    /// succeed.
-    fn check_forgotten_votes(&mut self, core: &RaftCore) -> Result<(), Violation> {
-        let id = core.id();
-        let seen = self.seen.entry(id).or_default();
-        let was_recovering = seen.is_recovering;
-        seen.is_recovering = core.loss() == Loss::Unknown;
-        if !was_recovering || seen.is_recovering {
+    fn record_commit(&mut self, term: Term, index: Index) {
+        let highest = self.commit_by_term.entry(term).or_default();
+        *highest = index.max(*highest);
+    }
+
+    /// Checks that a member knows of no commit made in a term above its own. The leader of its own
+    /// term may lack such an entry, and the member would take that for a forked history.
+    fn check_commit_term(&self, core: &RaftCore) -> Result<(), Violation> {
+        let commit = core.commit_index();
+        let mut terms = self.commit_by_term.range(..=core.term()).rev();
+        if commit <= BOOTSTRAP_INDEX || terms.any(|(_, highest)| *highest >= commit) {
             return Ok(());
         }
 
-        let is_forgotten = |term: Term, voter: NodeId| voter == id && term > core.term();
-        for (&(term, voter), vote) in &self.votes {
-            if !is_forgotten(term, voter) {
-                continue;
-            }
-
-            let candidate = vote.candidate;
-            let could_report = core.conf_state().voters.contains(&candidate)
-                && !self.lost_votes.contains(&candidate);
-            if could_report || self.could_win(term, vote.last_entry) {
-                return Err(Violation::MonotonicVote(format!(
-                    "{id} voted for {candidate} in term {term} but recovered in term {}",
-                    core.term()
-                )));
-            }
-        }
-
-        self.votes.retain(|&(term, voter), _| !is_forgotten(term, voter));
-        Ok(())
-    }
-
-    /// Whether a candidate of `term` with this last entry could get a quorum. It can't if a newer
-    /// entry was committed in an earlier term.
-    fn could_win(&self, term: Term, last_entry: (Term, Index)) -> bool {
-        let mut earlier = self.committed.iter().filter(|(_, known_in)| *known_in < term);
-        earlier.all(|(entry, _)| (entry.term, entry.index) <= last_entry)
+        Err(Violation::CommitRule(format!(
+            "{} is in term {}, but knows that a later term has committed {commit}",
+            core.id(),
+            core.term()
+        )))
     }
 
     /// Checks that a committed entry is never removed from a log, even if the member does not yet
@@ -253,13 +210,13 @@ impl Checker {
         let seen = self.seen.entry(core.id()).or_default();
         let begins_campaign = campaigns && !seen.campaigns;
         seen.campaigns = campaigns;
-        if !begins_campaign {
-            return Ok(());
-        }
 
-        if !core.conf_state().voters.contains(&core.id()) {
+        if campaigns && !core.conf_state().voters.contains(&core.id()) {
             let id = core.id();
             return Err(Violation::StableLeadership(format!("{id} campaigns but is not a voter")));
+        }
+        if !begins_campaign {
+            return Ok(());
         }
 
         let applied = core.applied_index();
@@ -309,8 +266,17 @@ impl Checker {
         let id = core.id();
         let commit = core.commit_index();
         let seen = self.seen.entry(id).or_default();
+        if commit == seen.commit {
+            return Ok(());
+        }
         let from = (seen.commit + 1).max(core.first_index());
         seen.commit = commit;
+
+        // A removed leader may commit and step down while handling a single input.
+        if self.leaders.get(&core.term()) == Some(&id) {
+            self.record_commit(core.term(), commit);
+        }
+        self.check_commit_term(core)?;
 
         for index in from..=commit {
             let entries = core.entries(index, index);
@@ -400,9 +366,13 @@ impl Checker {
         Ok(())
     }
 
-    /// Checks that an installed snapshot's term does not exceed the member's. Otherwise the member
-    /// could be elected in the snapshot's term, producing two different logs for that term.
+    /// Checks that a member is a follower after it has installed a snapshot, in a term that is not
+    /// below the snapshot's. Otherwise it could be elected in a term that already has a leader.
     pub(crate) fn installed(&self, core: &RaftCore, term: Term) -> Result<(), Violation> {
+        if core.role() != RoleKind::Follower {
+            let text = format!("{} installs a snapshot as {:?}", core.id(), core.role());
+            return Err(Violation::ElectionSafety(text));
+        }
         if term > core.term() {
             let id = core.id();
             let own = core.term();
@@ -419,15 +389,11 @@ impl Checker {
         let Message { from, to, term, ref payload } = *message;
         let candidate = match payload {
             Payload::VoteResponse { granted: true } => to,
-            Payload::Vote { last_term, last_index, .. } => {
-                self.campaigns.insert((term, from), (*last_term, *last_index));
-                from
-            }
+            Payload::Vote { .. } => from,
             _ => return Ok(()),
         };
 
-        let vote = Vote { candidate, last_entry: self.campaigns[&(term, candidate)] };
-        let recorded = self.votes.entry((term, from)).or_insert(vote).candidate;
+        let recorded = *self.votes.entry((term, from)).or_insert(candidate);
         if recorded != candidate {
             return Err(Violation::MonotonicVote(format!(
                 "{from} votes {recorded} and {candidate} in {term}"

@@ -23,8 +23,7 @@ pub(crate) struct Image {
     pub(crate) entries: Vec<Entry>,
     pub(crate) manifest: Manifest,
     pub(crate) loss: Loss,
-    /// The entries that the disk held before it lost data. Term 0 stands for any term: such an
-    /// entry was covered by the manifest.
+    /// The entries that the disk has lost.
     pub(crate) lost: Vec<(Index, Term)>,
 }
 
@@ -60,8 +59,7 @@ impl Image {
     /// Whether the entry is durable, or was before the disk lost data. A leader may rightly count
     /// an acknowledgement that was sent before the loss.
     pub(crate) fn was_ever_durable(&self, index: Index, term: Term) -> bool {
-        let holds = self.loss != Loss::Unknown && self.holds(index, term);
-        holds || self.lost.contains(&(index, term)) || self.lost.contains(&(index, 0))
+        self.holds(index, term) || self.lost.contains(&(index, term))
     }
 
     /// The state that a member reads from its disk at startup. If the log does not contain the

@@ -1,7 +1,5 @@
 //! Fault types and rates for a run.
 
-use crate::raft::disk::Image;
-use detcd_raft::NodeId;
 use sim_machine::random::SimRng;
 
 /// The faults enabled in a run. Each class is on or off for the whole run, so some runs combine
@@ -72,18 +70,16 @@ impl FaultProfile {
 /// Decides when a disk loses durable data. The `losses` module injects the loss.
 pub(crate) struct Losses {
     pub(crate) rng: SimRng,
-    /// The probability that a step copies or damages a disk; 0 in most runs.
+    /// The probability that a step damages a disk; 0 in most runs.
     pub(crate) per_mille: u64,
-    /// An earlier copy of one disk.
-    pub(crate) copy: Option<(NodeId, Image)>,
 }
 
 impl Losses {
     /// Enables disk losses in half of the runs with at least three initial voters. A smaller group
     /// needs every voter.
     pub(crate) fn generate(mut rng: SimRng, initial_members: u64) -> Losses {
-        let per_mille = if initial_members >= 3 { *rng.pick(&[0, 0, 10, 40]) } else { 0 };
-        Losses { rng, per_mille, copy: None }
+        let per_mille = if initial_members >= 3 { *rng.pick(&[0, 0, 5, 20]) } else { 0 };
+        Losses { rng, per_mille }
     }
 
     pub(crate) fn are_enabled(&self) -> bool {

@@ -16,7 +16,7 @@ impl Group {
     /// Chooses the members that run after the faults: all, or a bare majority. Crashes the others.
     fn survivors(&mut self) -> Vec<NodeId> {
         let mut ids: Vec<NodeId> = self.members.keys().copied().collect();
-        // A member that has lost data needs all other voters to recover, so none may stay down.
+        // Any other voter may have the only copy of lost entries, so none may stay down.
         if self.profile.loses_a_minority && !self.profile.conf_changes && !self.losses.are_enabled()
         {
             let minority = (self.profile.initial_members - 1) / 2;

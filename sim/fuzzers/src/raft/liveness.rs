@@ -13,6 +13,7 @@ use detcd_raft::{
     ConfChange, ConfState, Loss, NodeId, ProgressState, ProposeRejected, RaftCore, majority,
 };
 
+use crate::raft::losses::lose_entries;
 use crate::raft::member::{Member, encode};
 use crate::raft::violation::Violation;
 use crate::raft::{ELECTION_TICKS, Group, HEARTBEAT_TICKS, UNCOMMITTED_BYTES_MAX};
@@ -153,24 +154,35 @@ impl Group {
         self.rejoin(follower)
     }
 
-    /// A follower whose disk was silently rolled back detects the loss, reports it, and recovers.
+    /// A follower whose disk was silently rolled back halts, even if the old log also has a hole.
+    /// The others then remove it.
     fn check_silent_rollback(&mut self, leader: NodeId) -> Result<(), Violation> {
-        // Recovery needs a response from every other voter, and a quorum without the follower.
-        let are_all_running = self.voting_followers(leader).len() + 1 == self.voter_count(leader);
-        if !are_all_running || !self.has_spare_voter(leader) {
-            return Ok(());
+        let Some(follower) = self.crash_spare_follower(leader) else { return Ok(()) };
+        let mut earlier = self.members[&follower].disk.image.clone();
+        if self.rng.chance(500) {
+            lose_entries(&mut earlier, &mut self.rng);
         }
-
-        let follower = self.pick_voting_follower(leader).expect("there is a spare voter");
-        let earlier = self.members[&follower].disk.image.clone();
+        self.rejoin(follower)?;
         self.check_write(leader)?;
+
         self.crash(follower);
         self.member(follower).disk.image = earlier;
         self.member(follower).has_unreported_loss = true;
-
         self.start(follower)?;
-        self.converge("a silent rollback", ELECTION_TICKS)?;
-        self.require(!self.members[&follower].has_unreported_loss, "data loss was not reported")
+
+        // A recovering follower's request may arrive before the leader's heartbeat.
+        if self.running(follower).loss() != Loss::None {
+            self.advance_time(follower, HEARTBEAT_TICKS)?;
+            self.run_until_quiet()?;
+        }
+        for _ in 0..HEARTBEAT_TICKS {
+            self.tick_all()?;
+        }
+        self.require(!self.members[&follower].has_unreported_loss, "an old disk did not halt")?;
+
+        let change = ConfChange::Remove(follower);
+        let expected = self.running(leader).conf_state().with_change(&change);
+        self.check_change(leader, change, &expected)
     }
 
     /// The followers replace a leader that crashes without notice, in a single election.

@@ -1,5 +1,5 @@
-//! Injects data loss by truncating a log or rolling a disk back to an earlier copy. The driver is
-//! aware of the loss, as it would be after a checksum failure.
+//! Injects data loss by truncating a log. The driver knows the last entry that the log had, as it
+//! does after a checksum failure in the middle of the WAL.
 
 use detcd_raft::{Loss, NodeId};
 
@@ -10,19 +10,14 @@ use crate::raft::violation::Violation;
 use sim_machine::random::SimRng;
 
 impl Group {
-    /// With a small probability, either copies a random member's disk or, if a copy exists,
-    /// restarts that member with data loss, possibly by rolling back to the copy.
+    /// With a small probability, restarts a random member with a truncated log.
     pub(super) fn step_losses(&mut self) -> Result<(), Violation> {
-        let Losses { rng, per_mille, copy } = &mut self.losses;
+        let Losses { rng, per_mille } = &mut self.losses;
         if !rng.chance(*per_mille) {
             return Ok(());
         }
 
-        let picked = 1 + rng.below(self.members.len() as u64);
-        let Some((id, earlier)) = copy.take() else {
-            *copy = Some((picked, self.members[&picked].disk.image.clone()));
-            return Ok(());
-        };
+        let id = 1 + rng.below(self.members.len() as u64);
 
         // Only one disk may be missing data at a time.
         if self.members.keys().any(|other| *other != id && self.has_loss(*other)) {
@@ -31,7 +26,7 @@ impl Group {
 
         self.crash(id);
         let member = self.members.get_mut(&id).expect("member should exist");
-        lose_data(&mut member.disk.image, earlier, &mut self.losses.rng);
+        lose_entries(&mut member.disk.image, &mut self.losses.rng);
         self.stats.losses += 1;
         self.start(id)
     }
@@ -49,23 +44,13 @@ impl Group {
     }
 }
 
-/// Either truncates the log or rolls the whole disk back to `earlier`.
-fn lose_data(image: &mut Image, earlier: Image, rng: &mut SimRng) {
-    // The checker needs to know which entries were previously durable.
-    let mut lost = std::mem::take(&mut image.lost);
-    lost.extend(image.entries.iter().map(|entry| (entry.index, entry.term)));
-    lost.extend((0..=image.manifest.index).map(|index| (index, 0)));
-
-    // Truncate only entries that the manifest does not cover.
+/// Truncates the log, and records the loss. Entries that the manifest covers are kept.
+pub(super) fn lose_entries(image: &mut Image, rng: &mut SimRng) {
     let covered = image.manifest.index.saturating_sub(image.base) as usize;
-    if let Some(last) = image.entries.last()
-        && covered < image.entries.len()
-        && rng.chance(400)
-    {
-        image.loss = image.loss.max(Loss::Entries { term: last.term, index: last.index });
-        image.entries.truncate(covered + rng.index(image.entries.len() - covered));
-    } else {
-        *image = Image { loss: Loss::Unknown, ..earlier };
-    }
-    image.lost = lost;
+    let Some(last) = image.entries.get(covered..).and_then(<[_]>::last) else { return };
+    image.loss = image.loss.max(Loss::Entries { term: last.term, index: last.index });
+
+    // The checker needs to know which entries were previously durable.
+    let kept = covered + rng.index(image.entries.len() - covered);
+    image.lost.extend(image.entries.drain(kept..).map(|entry| (entry.index, entry.term)));
 }

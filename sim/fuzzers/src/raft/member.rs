@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use detcd_raft::{ConfChange, Config, Entry, EntryKind, Index, NodeId, RaftCore, SoftState};
+use detcd_raft::{ConfChange, Config, Entry, EntryKind, Index, NodeId, RaftCore, SoftState, Term};
 
 use crate::raft::disk::{Disk, Manifest};
-use crate::raft::rules::Rules;
-use crate::raft::violation::Violation;
 use sim_machine::random::SimRng;
 
 /// A received snapshot awaiting installation.
 pub(crate) struct PendingInstall {
     pub(crate) from: NodeId,
     pub(crate) state: Manifest,
+    /// The sender's term when it took the snapshot.
+    pub(crate) sender_term: Term,
     /// Whether the core has stopped handing out committed entries, to allow the install.
     pub(crate) prepared: bool,
 }
@@ -159,41 +159,36 @@ impl Member {
     }
 
     /// Continues an install. Returns `None` if there is none, or if it needs another step.
-    pub(crate) fn step_install(
-        &mut self,
-        rng: &mut SimRng,
-        rules: &mut Rules,
-    ) -> Result<Option<FinishedInstall>, Violation> {
-        let Some(core) = &mut self.core else { return Ok(None) };
-        let Some(pending) = &mut self.install else { return Ok(None) };
+    pub(crate) fn step_install(&mut self, rng: &mut SimRng) -> Option<FinishedInstall> {
+        let core = self.core.as_mut()?;
+        let pending = self.install.as_mut()?;
         let from = pending.from;
 
         if !pending.prepared {
             pending.prepared = core.prepare_install(pending.state.index);
             if !pending.prepared {
                 self.install = None;
-                return Ok(Some(FinishedInstall { from, installed: false }));
+                return Some(FinishedInstall { from, installed: false });
             }
 
             // Sometimes other steps happen between the preparation and the install.
             if rng.chance(500) {
-                return Ok(None);
+                return None;
             }
         }
 
         // Entries that were handed out must be applied before the state is replaced.
         self.apply(usize::MAX);
         let core = self.core.as_mut().expect("checked above");
-        rules.check_recovery(core)?;
 
-        let PendingInstall { state, .. } = self.install.take().expect("checked above");
+        let PendingInstall { state, sender_term, .. } = self.install.take().expect("checked above");
         let Manifest { index, term, ref conf } = state;
         self.disk.put_manifest(state.clone());
-        core.install_snapshot(index, term, conf.clone());
+        core.install_snapshot(index, term, conf.clone(), sender_term);
         self.dispatched = index;
         self.last_written = core.last_index();
         self.machine = state;
-        Ok(Some(FinishedInstall { from, installed: true }))
+        Some(FinishedInstall { from, installed: true })
     }
 }
 

@@ -74,7 +74,7 @@ pub struct Stats {
     pub(crate) scenarios: u64,
     /// How often the leader of an idle group was crashed; see `leader_exit`.
     pub(crate) leader_exits: u64,
-    /// Disks that lost entries or were rolled back.
+    /// Disks that lost entries.
     pub(crate) losses: u64,
     pub(crate) heal_ticks: u64,
 }
@@ -371,7 +371,6 @@ impl Group {
                 self.stats.leaders += 1;
                 self.rules.elected(core)?;
             }
-            self.rules.check_recovery(core)?;
             self.rules.count_confirmations(core);
             self.checker.stepped(core, |id| &members[&id].disk.image)?;
             self.stats.committed = self.checker.committed_to();
@@ -388,6 +387,9 @@ impl Group {
             let ready = core.ready();
             for violation in ready.violations {
                 self.check_report(id, violation)?;
+                if violation.halts() {
+                    return Ok(());
+                }
             }
             if let Some(soft_state) = ready.soft_state {
                 self.member(id).soft_state = soft_state;
@@ -425,7 +427,9 @@ impl Group {
         if matches!(violation, detcd_raft::Violation::LostEntries { .. })
             && self.members[&id].has_unreported_loss
         {
+            // The server stops a halted member, and never starts it again.
             self.member(id).has_unreported_loss = false;
+            self.crash(id);
             return Ok(());
         }
         if violation == detcd_raft::Violation::MajorityCorrupt && self.may_be_unrecoverable() {
@@ -513,14 +517,15 @@ impl Group {
         }
 
         let state = source.machine.clone();
+        let sender_term = self.running(leader).term();
         self.member(follower).install =
-            Some(PendingInstall { from: leader, state, prepared: false });
+            Some(PendingInstall { from: leader, state, sender_term, prepared: false });
     }
 
     /// Advances a member's pending snapshot installation, if any.
     fn install(&mut self, id: NodeId) -> Result<(), Violation> {
         let member = self.members.get_mut(&id).expect("member should exist");
-        let finished = member.step_install(&mut self.rng, &mut self.rules)?;
+        let finished = member.step_install(&mut self.rng);
         if let Some(FinishedInstall { from, installed }) = finished {
             self.stats.installs += u64::from(installed);
             if installed && let Some(core) = &member.core {
@@ -613,13 +618,6 @@ mod tests {
     #[test]
     fn promoted_learner_is_not_mistaken_for_a_new_member() {
         assert_eq!(violation_of_old_seed(118_484_984), None);
-    }
-
-    /// A candidate lost its disk before any peer adopted its term, then voted for another member in
-    /// that term. No peer could have reported the term, and the campaign could not win.
-    #[test]
-    fn vote_in_a_forgotten_campaign_is_not_binding() {
-        assert_eq!(violation_of_old_seed(11_719_496_528_472_047_615), None);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Checks that every read, commit, election and recovery is justified by the required messages.
+//! Checks that every read, commit and election is justified by the required messages.
 //!
 //! Breaking a protocol rule rarely has a visible effect. For example, a read served without a
 //! quorum is stale only if another leader has committed in the meantime. While `checker` detects
@@ -26,8 +26,6 @@ pub(crate) struct Rules {
     last_term_as_leader: BTreeMap<NodeId, Term>,
     /// The peers whose votes a candidate has received, keyed by term and candidate.
     votes: BTreeMap<(Term, NodeId), BTreeSet<NodeId>>,
-    /// For each member with `Loss::Unknown`, the peers that have responded to its `Recover`.
-    recovering: BTreeMap<NodeId, BTreeSet<NodeId>>,
 }
 
 impl Rules {
@@ -88,18 +86,12 @@ impl Rules {
                 let confirmed = self.confirmed_by.entry(follower).or_default();
                 *confirmed = read.max(*confirmed);
             }
-            Payload::AppendResponse { index, reject: None }
-            | Payload::RecoveringAppendResponse { index, reject: None } => {
+            Payload::AppendResponse { index, reject: None } => {
                 let acknowledged = self.acknowledged.entry(follower).or_default();
                 *acknowledged = index.max(*acknowledged);
             }
             Payload::VoteResponse { granted: true } => {
                 self.votes.entry((message.term, message.to)).or_default().insert(message.from);
-            }
-            Payload::RecoverResponse { .. } => {
-                if let Some(responders) = self.recovering.get_mut(&message.to) {
-                    responders.insert(message.from);
-                }
             }
             _ => {}
         }
@@ -116,25 +108,6 @@ impl Rules {
             return Err(Violation::ElectionSafety(format!(
                 "{id} leads with votes {votes:?} of {voters:?}"
             )));
-        }
-        Ok(())
-    }
-
-    /// A member that has lost its vote may finish recovery only once every other voter has reported
-    /// its term, and must not vote again in the current term. Must be called after each input.
-    pub(crate) fn check_recovery(&mut self, core: &RaftCore) -> Result<(), Violation> {
-        let id = core.id();
-        if core.loss() == Loss::Unknown {
-            self.recovering.entry(id).or_insert_with(|| [id].into());
-            return Ok(());
-        }
-
-        let Some(responders) = self.recovering.remove(&id) else { return Ok(()) };
-        let hard_state = core.hard_state();
-        if hard_state.vote == 0 || !responders.is_superset(&core.conf_state().voters) {
-            let text =
-                format!("{id} recovered with {hard_state:?} and responses from {responders:?}");
-            return Err(Violation::MonotonicVote(text));
         }
         Ok(())
     }
@@ -192,7 +165,11 @@ fn proven_commit(follower: &RaftCore, payload: &Payload) -> Index {
         {
             index
         }
-        Payload::Heartbeat { commit, .. } => commit,
+        Payload::Heartbeat { commit, matched: (index, term), .. }
+            if follower.term_at(index) == Some(term) =>
+        {
+            commit
+        }
         _ => 0,
     }
 }

@@ -405,6 +405,7 @@ impl Group {
     /// A follower begins to fetch the leader's state, as if its own were corrupted.
     fn rebuild(&mut self, leader: NodeId) -> Result<(), Violation> {
         let state = self.members[&leader].machine.clone();
+        let sender_term = self.running(leader).term();
         let ids = self.others(leader);
         if ids.is_empty() {
             return Ok(());
@@ -415,7 +416,8 @@ impl Group {
         let may_begin = member.install.is_none() && member.dispatched <= state.index;
         if may_begin && let Some(core) = &mut member.core {
             core.hold_apply();
-            member.install = Some(PendingInstall { from: leader, state, prepared: true });
+            member.install =
+                Some(PendingInstall { from: leader, state, sender_term, prepared: true });
             self.stats.scenarios += 1;
         }
         Ok(())

@@ -19,6 +19,7 @@ pub struct DiskFaults {
     /// Probability that an fsync fails. Only some of the data becomes durable but all of it is
     /// marked clean, so a retry succeeds without writing the rest.
     pub sync_error_per_mille: u64,
+    /// Probability that a read fails, although its data is intact.
     pub read_error_per_mille: u64,
     /// Probability that an fsync persists one write at the wrong file offset.
     pub misdirect_per_mille: u64,
@@ -80,6 +81,8 @@ pub struct DiskCounters {
     pub begun_syncs: u64,
     pub(crate) dir_syncs: u64,
     pub stalls: u64,
+    /// Reads that failed because of `DiskFaults::read_error_per_mille`.
+    pub temporary_read_errors: u64,
     /// Reads that missed the page cache.
     pub(crate) cold_reads: u64,
     pub(crate) power_cuts: u64,

@@ -416,7 +416,9 @@ impl SimFile {
         // a read error would make it exit by itself first.
         let mut state = self.disk.state_of(self.process)?;
         let per_mille = state.faults.read_error_per_mille;
-        if state.rng.chance(per_mille) || self.file.get().is_unreadable(offset, buf.len() as u64) {
+        let is_temporary = state.rng.chance(per_mille);
+        state.counters.temporary_read_errors += u64::from(is_temporary);
+        if is_temporary || self.file.get().is_unreadable(offset, buf.len() as u64) {
             state.counters.failed_reads += 1;
             return Err(device_error());
         }

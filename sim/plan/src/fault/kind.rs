@@ -79,6 +79,7 @@ impl Fault {
             | Fault::LogOutage { .. } => FaultKind::DiskError,
             Fault::Rollback { .. }
             | Fault::BitRot { .. }
+            | Fault::ReadError { .. }
             | Fault::CorruptWal { .. }
             | Fault::MisdirectedWrite { .. }
             | Fault::CorruptMemory { .. }

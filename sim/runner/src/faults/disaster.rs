@@ -380,7 +380,7 @@ impl Recovery {
     /// Asks the member `asked` to add a member that never starts. A voter gets the first slot after
     /// those of the plan, and a learner the second.
     async fn add(&self, asked: usize, is_learner: bool) -> Result<(), Status> {
-        let slot = self.cluster.plan().slots() + usize::from(is_learner);
+        let slot = self.cluster.plan().replacement_slots().end + usize::from(is_learner);
         let mut client = ClusterClient::new(channel(asked));
         let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(slot)], is_learner };
         with_timeout(async { client.member_add(request).await.map(drop) }).await

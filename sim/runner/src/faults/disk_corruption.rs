@@ -7,6 +7,7 @@ use detcd_proto::etcdserverpb::PutRequest;
 use detcd_timeline::record::EventKind;
 use sim_check::history::calls::Request;
 use sim_cluster::members::cluster::Cluster;
+use sim_cluster::members::waiting::wait_until;
 use sim_cluster::probes::values;
 use sim_machine::random::SimRng;
 use sim_plan::fault::{Action, Damage, Fault};
@@ -83,11 +84,34 @@ pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
             tokio::time::sleep(ms(*down_ms)).await;
             cluster.release(member);
         }
+        Fault::ReadError { target, per_mille, down_ms } => {
+            fail_reads_at_start(cluster, cluster.resolve(*target), *per_mille, *down_ms).await;
+        }
         Fault::CorruptWal { target, down_ms } => {
             damage_log(cluster, action, cluster.resolve(*target), *down_ms).await;
         }
         other => unreachable!("{other:?} corrupts no file"),
     }
+}
+
+/// Cuts the power of `member`, and restarts it after `down_ms`. Some of its reads fail until that
+/// start has succeeded or failed.
+async fn fail_reads_at_start(cluster: &Cluster, member: usize, per_mille: u64, down_ms: u64) {
+    cluster.kill_and_hold(member, /* power_cut */ true);
+    tokio::time::sleep(ms(down_ms)).await;
+
+    let disk = cluster.disk(member);
+    let boots = cluster.boots(member);
+    cluster.mark_damaged(member);
+    disk.set_faults(|faults| faults.read_error_per_mille = per_mille);
+    cluster.release(member);
+
+    wait_until(cluster, cluster.phase_end(), ms(1), || {
+        let has_ended = cluster.server(member).is_some() || cluster.state(member).has_exited;
+        cluster.boots(member) > boots && has_ended
+    })
+    .await;
+    disk.set_faults(|faults| faults.read_error_per_mille = 0);
 }
 
 /// Cuts the power of `member`, moves some sectors on its disk, and restarts it after `down_ms`.

@@ -144,6 +144,7 @@ async fn inject(cluster: Cluster, number: usize, action: Action) {
         | Fault::RollingRestart { .. }
         | Fault::CrashAtDiskOperation { .. } => inject_process_fault(&cluster, &action.fault).await,
         Fault::BitRot { .. }
+        | Fault::ReadError { .. }
         | Fault::CorruptWal { .. }
         | Fault::CorruptCheckpoints { .. }
         | Fault::CorruptAfterWalRelease { .. }

@@ -5,7 +5,7 @@
 //! that case with a leader that stays up.
 
 use sim_cluster::members::cluster::Cluster;
-use sim_machine::directories::{DATA_DIR, checkpoint_dir, wal_dir};
+use sim_machine::directories::{DATA_DIR, wal_dir};
 use sim_machine::disk::SimDisk;
 use sim_machine::random::SimRng;
 use std::path::{Path, PathBuf};
@@ -51,47 +51,8 @@ fn vote_files(disk: &SimDisk) -> Vec<WrittenFile> {
     dirs.iter().flat_map(|dir| written_files(disk, dir, is_vote_file)).collect()
 }
 
-/// The paths of the vote files, including those that damage has left with only zeros.
-fn vote_paths(disk: &SimDisk) -> Vec<PathBuf> {
-    let dirs = [wal_dir(disk), Path::new(DATA_DIR).join("member")];
-    let paths = dirs.iter().flat_map(|dir| disk.durable_names(dir));
-    paths.filter(|path| is_vote_file(&path.to_string_lossy())).collect()
-}
-
 fn is_vote_file(path: &str) -> bool {
     path.ends_with("/vote.0") || path.ends_with("/vote.1")
-}
-
-/// Whether corruption may have destroyed every record of a member's identity, so that it must
-/// refuse to start. This requires a first startup interrupted before both vote files existed.
-pub(crate) fn may_have_lost_identity(cluster: &Cluster, member: usize) -> bool {
-    let has_run = cluster.event_log().lock().members[member].applied > 0;
-    cluster.is_log_corrupt(member) && !has_run && vote_files(cluster.disk(member)).len() < 2
-}
-
-/// Whether a member that has run has no intact vote file left, and can't recover without one: it
-/// has no other voter to ask, or no intact segment or manifest that records its identity.
-pub(crate) fn has_lost_its_votes(cluster: &Cluster, member: usize) -> bool {
-    let disk = cluster.disk(member);
-    let votes = vote_paths(disk);
-    let are_lost = !votes.is_empty() && votes.iter().all(|path| disk.is_damaged(path));
-    if !cluster.state(member).has_started || !are_lost {
-        return false;
-    }
-
-    let manifests = written_files(disk, &checkpoint_dir(), |name| name.ends_with(".manifest"));
-    let has_lost_identity =
-        segments(disk).iter().chain(&manifests).all(|file| disk.is_damaged(&file.path));
-    let is_alone = cluster.current() == [member];
-    has_lost_identity || is_alone
-}
-
-/// Removes the segments of the log, and the vote files.
-pub(crate) fn remove_log(disk: &SimDisk) {
-    let segment_paths = segments(disk).into_iter().map(|file| file.path);
-    for path in segment_paths.chain(vote_paths(disk)) {
-        disk.unlink(&path);
-    }
 }
 
 /// Whether the damage between two images of a disk looks like a torn write: a sector of the last

@@ -62,7 +62,7 @@ async fn execute(cluster: &Cluster, members: &[usize], rng: &mut SimRng) -> Resu
         write_through(cluster, member).await?;
     }
 
-    // The second start finds what the first one has recorded about lost entries.
+    // The second start finds the halt file, if the first one has written it.
     let clone = *rng.pick(&[CopyKind::Clone, CopyKind::CloneWithSameFlags]);
     let kind = if has_moved { CopyKind::OldDirectory } else { clone };
     for _ in 0..rng.between(1, 2) {

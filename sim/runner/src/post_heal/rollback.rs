@@ -1,11 +1,12 @@
 //! Rolls back a follower's disk, or zeroes its log tail, after it acknowledged writes as part of a
-//! bare quorum. The follower must not count toward quorum until it recovers, or it could elect a
-//! member that lacks those writes once the leader is down.
+//! bare quorum. The follower must halt for good, or it could elect a member that lacks those writes
+//! once the leader is down. An operator then replaces it.
 //!
 //! This runs in the healed cluster, because only the leader that got the acknowledgements can tell
 //! the follower of its loss. If that leader failed first, Raft could not keep the writes.
 
 use crate::faults::wal_corruption::segments;
+use crate::heal;
 use detcd_env::SECTOR_BYTES;
 use sim_check::guarantee::Guarantee;
 use sim_check::history::requests;
@@ -27,12 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 enum RecoveryError {
     #[error("m{0} participates with a log that has lost entries")]
     LossNotNoticed(usize),
-    #[error("m{0} counts toward quorum before it has recovered")]
-    CountedForQuorum(usize),
-    #[error("m{follower} recovered without a response from m{leader}")]
-    RecoveredTooEarly { follower: usize, leader: usize },
-    #[error("m{0} does not recover, though all members are up")]
-    NeverRecovered(usize),
+    #[error("m{0} has halted, but starts again")]
+    Restarted(usize),
 }
 
 /// Executes the rollback of the plan, if all members are up and intact.
@@ -80,11 +77,19 @@ fn has_copy(cluster: &Cluster, member: usize) -> bool {
     cluster.state(member).copy.is_some()
 }
 
-fn is_recovering(cluster: &Cluster, member: usize) -> bool {
-    cluster.event_log().lock().members[member].is_recovering
+/// Starts a member that is held down, and returns whether it exits by itself.
+async fn starts_and_exits(cluster: &Cluster, member: usize) -> bool {
+    cluster.state(member).exit_reason = None;
+    cluster.state(member).is_exit_expected = true;
+    cluster.event_log().lock().members[member].is_retired = false;
+    cluster.release(member);
+
+    let until = cluster.event_log().now() + limit(&cluster.plan().options);
+    let has_exited = || cluster.state(member).exit_reason.is_some();
+    wait_until(cluster, until, POLL_INTERVAL, has_exited).await.is_some()
 }
 
-/// Rolls `follower` back while the members in `down` are stopped, and checks its recovery. Also
+/// Rolls `follower` back while the members in `down` are stopped, and checks that it halts. Also
 /// returns `Ok` if the situation can't be set up, for example because the leader changes.
 async fn execute(
     mut caller: Caller,
@@ -112,9 +117,7 @@ async fn execute(
     // The follower loses these writes, and must notice that when the leader contacts it.
     let Some(copy) = cluster.state(follower).copy.take() else { return Ok(()) };
     lose_entries(&cluster, follower, &copy);
-    let until = event_log.now() + limit(options);
-    wait_until(&cluster, until, POLL_INTERVAL, || is_recovering(&cluster, follower)).await;
-    if !is_recovering(&cluster, follower) {
+    if !starts_and_exits(&cluster, follower).await {
         let leader_message_term = event_log.lock().members[follower].leader_message_term;
         if leader_message_term == term {
             return Err(RecoveryError::LossNotNoticed(follower));
@@ -124,41 +127,30 @@ async fn execute(
         return Ok(());
     }
 
-    // The quorum needs the follower, so no write may succeed while it is recovering.
-    if caller.put(leader, KEY).await.is_ok() {
-        return Err(RecoveryError::CountedForQuorum(follower));
-    }
-
-    // Without the old leader, the follower must keep waiting, even across a power cut.
+    // No other leader could prove the loss, so the follower must remember it, even across a power
+    // cut.
     cluster.kill_and_hold(leader, /* power_cut */ false);
-    cluster.kill_and_hold(follower, /* power_cut */ true);
+    cluster.disk(follower).power_cut();
     for member in &down {
         cluster.release(*member);
     }
-    cluster.release(follower);
-    tokio::time::sleep(Duration::from_millis(5 * options.election_ms)).await;
-    if !is_recovering(&cluster, follower) {
-        return Err(RecoveryError::RecoveredTooEarly { follower, leader });
+    if !starts_and_exits(&cluster, follower).await {
+        return Err(RecoveryError::Restarted(follower));
     }
 
-    // With all members up, the follower must recover.
     cluster.release(leader);
-    wait_for_leader(&cluster, &(0..options.members).collect::<Vec<_>>()).await;
-    let until = event_log.now() + 2 * limit(options);
-    let recovered_at =
-        wait_until(&cluster, until, POLL_INTERVAL, || !is_recovering(&cluster, follower)).await;
-    if recovered_at.is_none() {
-        return Err(RecoveryError::NeverRecovered(follower));
-    }
+    event_log.lock().healed_members.retain(|member| *member != follower);
+    wait_for_leader(&cluster, &cluster.endpoints()).await;
+    heal::replace_halted_members(&cluster).await;
 
     // This read enters the history, where the model checks that the writes have survived.
     drop(caller.call(down[0], requests::get(KEY)).await);
     event_log.mark_exercised(Guarantee::RollbackRecovery);
-    event_log.reach("recovered after a rollback");
+    event_log.reach("halted after a rollback");
     Ok(())
 }
 
-/// Restarts the follower without the last entries that it has acknowledged.
+/// Stops the follower, and removes the last entries that it has acknowledged from its disk.
 fn lose_entries(cluster: &Cluster, follower: usize, copy: &SimDisk) {
     let event_log = cluster.event_log();
     let disk = cluster.disk(follower);
@@ -178,5 +170,4 @@ fn lose_entries(cluster: &Cluster, follower: usize, copy: &SimDisk) {
     }
 
     cluster.mark_log_corrupt(follower);
-    cluster.release(follower);
 }

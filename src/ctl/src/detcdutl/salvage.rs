@@ -103,7 +103,12 @@ async fn rewrite_log(member: StoppedMember, loss: Loss) -> Result<()> {
     println!("The old files are kept in {}.", copy.display());
     match recorded {
         Loss::None => println!("Start the member as usual."),
-        _ => println!(
+        Loss::Unknown => println!(
+            "This directory can now start only with --force-new-cluster. Use that on the member \
+             recommended by `detcdutl triage`, and only if the others can't elect a leader. If \
+             they have one, run `detcdctl member rejoin` instead."
+        ),
+        Loss::Entries { .. } => println!(
             "Start the member as usual if the others have a leader. Otherwise, use \
              --force-new-cluster on the member recommended by `detcdutl triage`."
         ),

@@ -28,7 +28,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use detcd_env::recorder;
 use detcd_env::recorder::Transfer as Step;
 use detcd_proto::raftpb::{FetchSnapshotRequest, SnapshotChunk};
-use detcd_raft::{Index, NodeId, SnapshotOffer};
+use detcd_raft::{Index, NodeId, SnapshotOffer, Term};
 use detcd_state::apply::{StateMachine, compatibility, recorded_hash};
 use detcd_state::mvcc::{Restored, Revision};
 use detcd_storage::data_file::{DataFile, DataFileMeta};
@@ -120,13 +120,13 @@ pub(crate) async fn install(
 
 /// Receives a checkpoint, and installs it if the Raft core still needs it.
 async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), StorageError> {
-    let Some((received, metas)) = receive(owner, source).await? else {
+    let Some(received) = receive(owner, source).await? else {
         return Ok(());
     };
     // The state may have been found corrupt during the transfer.
     set_aside_if_distrusted(&owner.handles).await?;
 
-    let index = received.applied().index;
+    let index = received.state.applied().index;
     let (reply, allowed) = oneshot::channel();
     let is_sent = owner.handles.inbox.send(Event::PrepareInstall { index, reply }).await.is_ok();
     if !is_sent || allowed.await != Ok(true) {
@@ -134,7 +134,7 @@ async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), St
         // longer needed.
         return Ok(());
     }
-    replace_state(owner, received, metas).await
+    replace_state(owner, received).await
 }
 
 /// Replaces this member's corrupt state with that of another member.
@@ -179,15 +179,15 @@ pub(crate) async fn rebuild(
 
 /// Rebuilds the state. Returns whether a state was installed.
 async fn rebuild_from(owner: &mut Checkpointer, source: Source) -> Result<bool, StorageError> {
-    let Some((received, metas)) = receive(owner, source).await? else {
+    let Some(received) = receive(owner, source).await? else {
         return Ok(false);
     };
-    let index = received.applied().index;
+    let index = received.state.applied().index;
     if index < source.index_min {
         tracing::warn!(index, "peer's checkpoint is too old to rebuild from");
         return Ok(false);
     }
-    replace_state(owner, received, metas).await.map(|()| true)
+    replace_state(owner, received).await.map(|()| true)
 }
 
 /// Preserves a copy of a quarantined state's files, in case the state that replaces it turns out to
@@ -262,10 +262,7 @@ impl Source {
 
 /// Receives a complete checkpoint and opens its data files. Returns `None` if the download or the
 /// verification of the received state fails.
-async fn receive(
-    owner: &Checkpointer,
-    source: Source,
-) -> Result<Option<(StateMachine, Vec<DataFileMeta>)>, StorageError> {
+async fn receive(owner: &Checkpointer, source: Source) -> Result<Option<Received>, StorageError> {
     let mut transfer = Transfer::default();
     let mut is_complete = download(owner, source, &mut transfer).await?;
     if transfer.received == 0
@@ -278,7 +275,17 @@ async fn receive(
     }
 
     let metas = transfer.files.iter().map(|file| *file.meta()).collect();
-    Ok(into_state(transfer, &owner.handles).await.map(|state| (state, metas)))
+    let sender_term = transfer.sender_term;
+    let state = into_state(transfer, &owner.handles).await;
+    Ok(state.map(|state| Received { state, metas, sender_term }))
+}
+
+/// A verified state from a peer.
+struct Received {
+    state: StateMachine,
+    /// The data files that hold its records.
+    metas: Vec<DataFileMeta>,
+    sender_term: Term,
 }
 
 /// Fetches a checkpoint from one sender, with retries. Returns false after too many attempts
@@ -365,6 +372,8 @@ struct Transfer {
     files: Vec<Arc<DataFile>>,
     /// Writes the data file that is arriving now.
     receiver: Option<DataFileReceiver>,
+    /// The sender's Raft term when it sent the last chunk.
+    sender_term: Term,
 }
 
 impl Transfer {
@@ -505,7 +514,7 @@ async fn fetch(
             piece = stream.message() => piece?,
             () = timeout => return Err(FetchError::Transfer("sender timed out".to_string())),
         };
-        let Some(SnapshotChunk { offset, data, crc32c, .. }) = piece else {
+        let Some(SnapshotChunk { offset, data, crc32c, term, .. }) = piece else {
             return Err(FetchError::Transfer("the stream ended early".to_string()));
         };
         if crc32c::crc32c(&data) != crc32c {
@@ -529,6 +538,7 @@ async fn fetch(
         // An empty chunk marks the end.
         if data.is_empty() {
             sender.transfer_succeeded();
+            transfer.sender_term = term;
             if !transfer.is_complete() {
                 return Err(FetchError::Transfer("sender ended the transfer early".to_string()));
             }
@@ -582,24 +592,17 @@ async fn into_state(transfer: Transfer, handles: &CheckpointHandles) -> Option<S
 }
 
 /// Replaces the current state by a verified one. No entries are applied meanwhile.
-async fn replace_state(
-    owner: &mut Checkpointer,
-    state: StateMachine,
-    metas: Vec<DataFileMeta>,
-) -> Result<(), StorageError> {
+async fn replace_state(owner: &mut Checkpointer, received: Received) -> Result<(), StorageError> {
     let handles = owner.handles.clone();
     handles.context.metrics.snapshot_apply_in_progress_total.inc();
-    let installed = finish_install(owner, state, metas).await;
+    let installed = finish_install(owner, received).await;
     handles.context.metrics.snapshot_apply_in_progress_total.dec();
     installed
 }
 
 /// Stores the manifest of the new state, hands the state to the applier, and cleans up.
-async fn finish_install(
-    owner: &mut Checkpointer,
-    state: StateMachine,
-    metas: Vec<DataFileMeta>,
-) -> Result<(), StorageError> {
+async fn finish_install(owner: &mut Checkpointer, received: Received) -> Result<(), StorageError> {
+    let Received { state, metas, sender_term } = received;
     let handles = owner.handles.clone();
     let image = state.image();
     let index = state.applied().index;
@@ -613,7 +616,7 @@ async fn finish_install(
 
     // If the event or its reply is lost, the server is stopping.
     let (done, replaced) = oneshot::channel();
-    let replacement = Replacement { state, files: metas, done };
+    let replacement = Replacement { state, files: metas, sender_term, done };
     let sent = handles.inbox.send(Event::Install(Box::new(replacement))).await.is_ok();
     if !sent || replaced.await.is_err() {
         return Ok(());

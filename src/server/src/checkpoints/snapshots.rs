@@ -5,7 +5,7 @@
 //! and a byte offset. The checkpoint's files and the log after it are retained during the transfer
 //! (`transport/transfers.rs`).
 
-use crate::consensus::Event;
+use crate::consensus::{Event, RaftStatus};
 use crate::context::Context;
 use crate::data_files::table::DataFileTable;
 use crate::lifecycle::Lifecycle;
@@ -30,6 +30,7 @@ pub(crate) struct Snapshots {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) inbox: mpsc::Sender<Event>,
+    pub(crate) status: Arc<RaftStatus>,
     pub(crate) space: Arc<Space>,
     pub(crate) checkpoints: Arc<CheckpointSchedule>,
     pub(crate) files: Arc<DataFileTable>,
@@ -212,7 +213,8 @@ impl Outgoing {
         let offset = self.offset;
         let crc32c = crc32c::crc32c(&data);
         self.offset += data.len() as u64;
-        Some(Ok(SnapshotChunk { offset, data, crc32c, total_bytes: self.total }))
+        let term = self.source.status.view().term;
+        Some(Ok(SnapshotChunk { offset, data, crc32c, total_bytes: self.total, term }))
     }
 
     /// Reads the next bytes of the stream at `self.offset`, from either the header or a single data

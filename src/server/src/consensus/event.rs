@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use detcd_proto::{Result, raftpb};
-use detcd_raft::{ConfState, Index, Message, NodeId};
+use detcd_raft::{ConfState, Index, Message, NodeId, Term};
 use detcd_state::apply::{Position, StateMachine};
 use detcd_state::auth::Identity;
 use detcd_storage::data_file::DataFileMeta;
@@ -114,6 +114,8 @@ pub(crate) struct Replacement {
     pub(crate) state: StateMachine,
     /// The data files that hold its records. They are already open in the data file table.
     pub(crate) files: Vec<DataFileMeta>,
+    /// The Raft term of the member that sent it.
+    pub(crate) sender_term: Term,
     pub(crate) done: oneshot::Sender<()>,
 }
 
@@ -122,5 +124,6 @@ pub(crate) struct Installed {
     pub(crate) applied: Position,
     pub(crate) conf_state: ConfState,
     pub(crate) members: Vec<raftpb::Member>,
+    pub(crate) sender_term: Term,
     pub(crate) done: oneshot::Sender<()>,
 }

@@ -28,8 +28,6 @@ pub struct View {
     pub last_index: Index,
     /// The term of the entry at `last_index`.
     pub(crate) last_term: Term,
-    /// When this process learned that it has lost an unknown part of its log, until it recovers.
-    pub(crate) log_lost_at: Option<MonotonicTime>,
     pub commit: Index,
     /// When the commit index last advanced, or had no entry to advance to.
     pub committed_at: MonotonicTime,

@@ -5,12 +5,28 @@
 //! entries.
 
 use bytes::Bytes;
+use detcd_config::flags::Flags;
 use detcd_env::Disk;
+use detcd_storage::HALT_FILE;
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// The maximum number of bytes to display from the file.
 const TEXT_BYTES_MAX: u64 = 4096;
+
+/// Tells the operator how to replace a member that can't take part again under its ID.
+pub(crate) fn replacement_advice(flags: &Flags) -> String {
+    let rejoin = if flags.statefulset {
+        "set this pod's volume aside (docs/operations/helm.md#set-a-volume-aside)"
+    } else {
+        "run `detcdctl member rejoin` on this machine (docs/runbooks/corruption.md)"
+    };
+    format!(
+        "If the member runs elsewhere, this is a stale copy: retire it \
+         (docs/operations/copies.md). Otherwise, if the other members have a leader, {rejoin}. If \
+         they can't elect one, keep this directory and see docs/runbooks/disaster.md"
+    )
+}
 
 /// The `halted` file next to a member's WAL, which describes the cause and the remedy.
 #[derive(Clone, Debug)]
@@ -24,7 +40,7 @@ impl HaltFile {
     }
 
     pub(crate) fn path(&self) -> PathBuf {
-        self.dir.join("halted")
+        self.dir.join(HALT_FILE)
     }
 
     /// Creates the file durably. The directory is synced before the text is written, so that the

@@ -232,7 +232,7 @@ impl Applier {
 
     /// Replaces the state machine with a snapshot. Watchers resume from the snapshot's history.
     fn install(&self, replacement: Replacement) -> Installed {
-        let Replacement { state: new, files, done } = replacement;
+        let Replacement { state: new, files, sender_term, done } = replacement;
         // The simulator converts the state's work counter into time spent holding the state lock.
         // The snapshot was loaded without the lock, so discard that work.
         new.take_work();
@@ -289,7 +289,7 @@ impl Applier {
         self.sweep_progress.wake();
         self.watchers.wake();
         self.publish_applied(applied.index, 0);
-        Installed { applied, conf_state, members, done }
+        Installed { applied, conf_state, members, sender_term, done }
     }
 
     /// Applies entries from `chunk` under the state lock, until the key budget is used up or an

@@ -102,10 +102,10 @@ fn authorize(handles: &NodeHandles, identity: &Identity) -> Result<()> {
 
 /// The leader's view of a member's connection and log, for validating a change.
 fn health(id: NodeId, progress: Option<&ProgressView>, peers: &Peers) -> Health {
-    // A member that is recovering its log does not count toward a quorum, and one with a full disk
-    // may stop accepting entries. Treat both as down.
-    let is_recovering = progress.is_some_and(|progress| progress.is_recovering);
-    if is_recovering || peers.last_info(id).is_some_and(|info| info.is_draining) {
+    // A halted member does not count toward a quorum, and one with a full disk may stop accepting
+    // entries. Treat both as down.
+    let is_halted = progress.is_some_and(|progress| progress.is_halted);
+    if is_halted || peers.last_info(id).is_some_and(|info| info.is_draining) {
         return Health { connected: None, matched: Some(0) };
     }
     Health {

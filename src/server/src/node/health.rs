@@ -296,7 +296,7 @@ impl HealthMonitor {
             others.push(Voter {
                 id,
                 is_current: peers.is_in_contact(id)
-                    && !progress.is_recovering
+                    && !progress.is_halted
                     && progress.matched >= core.commit_index(),
                 election_timeout: Duration::from_millis(core.election_timeout_ms(id)),
                 silence: peers.silence(id).unwrap_or(Duration::MAX),

@@ -206,7 +206,6 @@ impl LogWriter {
             if let Some(state) = write.hard_state {
                 self.advance_vote(state);
             }
-            self.vote.loss = write.loss.unwrap_or(self.vote.loss);
             records.push(WalBatch {
                 reset_to: write.reset_to,
                 hard_state: write.hard_state,
@@ -224,6 +223,13 @@ impl LogWriter {
         } else {
             self.append(&records).await?;
         }
+
+        // The vote files are written in parallel with the log, and must not clear a loss first.
+        if let Some(loss) = batch.iter().rev().find_map(|write| write.loss) {
+            self.vote.loss = loss;
+            self.append(&[]).await?;
+        }
+
         if self.deferred.is_empty() {
             self.has_backlog = false;
         }
@@ -269,10 +275,7 @@ impl LogWriter {
         let is_kept = match message.payload {
             Payload::Vote { .. } => self.vote.vote == message.from,
             Payload::VoteResponse { granted: true } => self.vote.vote == message.to,
-            Payload::AppendResponse { index, reject: None }
-            | Payload::RecoveringAppendResponse { index, reject: None } => {
-                index <= self.wal.last_index()
-            }
+            Payload::AppendResponse { index, reject: None } => index <= self.wal.last_index(),
             _ => return true,
         };
         message.term < self.vote.term || (message.term == self.vote.term && is_kept)

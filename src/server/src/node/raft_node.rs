@@ -28,7 +28,7 @@ use crate::transport::transfers::{ReviewInput, TIMEOUT_ELECTIONS};
 use bytes::Bytes;
 use detcd_env::Threshold;
 use detcd_env::recorder::{RoleName, Transfer};
-use detcd_env::{MonotonicTime, RateLimiter, recorder};
+use detcd_env::{MonotonicTime, recorder};
 use detcd_proto::{Error, Result, raftpb};
 use detcd_raft::{
     Index, Loss, Message, NodeId, Payload, ProposeRejected, RaftCore, ReadState, Ready, RoleKind,
@@ -138,8 +138,6 @@ pub(crate) struct Node {
     loss: Loss,
     /// Whether this member is the only voter, as last reported to the log writer.
     is_alone: Option<bool>,
-    /// Rate-limits warnings about peers that have lost their log tail.
-    recovering: RateLimiter,
 }
 
 impl Node {
@@ -173,7 +171,6 @@ impl Node {
             is_leaving: false,
             loss: Loss::None,
             is_alone: None,
-            recovering: RateLimiter::default(),
         }
     }
 
@@ -287,20 +284,11 @@ impl Node {
     fn receive(&mut self, message: Message) {
         self.handles.context.recorder.message_received(message.from, &message);
 
-        if self.may_be_outdated_copy() {
+        if self.is_superseded() {
             return;
         }
         if self.reveals_forgotten_voters(&message) {
             self.core.report_unknown_leader(message.from);
-        }
-        if matches!(message.payload, Payload::Recover { loss: Loss::Unknown, .. })
-            && self.recovering.allows(self.handles.context.clock.now()).is_some()
-        {
-            tracing::warn!(
-                member = self.handles.state.describe_member(message.from),
-                "a member has lost the end of its log and does not count toward quorum until all \
-                 other voters and a leader are available (docs/runbooks/corruption.md)"
-            );
         }
 
         match message.payload {
@@ -322,12 +310,10 @@ impl Node {
         }
     }
 
-    /// Whether this process may be an outdated copy of the member. The core then receives no
-    /// messages, ticks or proposals, so that it has no effect on the cluster.
-    fn may_be_outdated_copy(&self) -> bool {
-        let detector = &self.handles.copy_detector;
-        detector.is_superseded.get()
-            || (self.core.loss() == Loss::Unknown && detector.blocks_recovery())
+    /// Whether this process is exiting in favor of another one with its member ID. The core then
+    /// receives no messages, ticks or proposals, so that it has no effect on the cluster.
+    fn is_superseded(&self) -> bool {
+        self.handles.copy_detector.is_superseded.get()
     }
 
     /// Whether the cluster has never had another member, according to the local log.
@@ -394,10 +380,9 @@ impl Node {
     /// Advances Raft's clock, and does the periodic work: request timeouts, health checks, and the
     /// progress of leadership and checkpoint transfers.
     fn tick(&mut self) {
-        self.core.set_entropy(self.handles.context.clock.nonce());
         // Ticks trigger elections and heartbeats, which a process that may be running on a copy of
         // the member's data must not start (see `copy_detector`).
-        if !self.may_be_outdated_copy() {
+        if !self.is_superseded() {
             self.core.tick();
         }
 
@@ -603,27 +588,17 @@ impl Node {
             return;
         }
 
-        match loss {
-            Loss::None => tracing::info!("this member has recovered its lost log data"),
-            Loss::Entries { index, .. } => tracing::warn!(
+        if let Loss::Entries { index, .. } = loss {
+            tracing::warn!(
                 index,
                 "this member will not campaign until a leader has sent it the lost entries"
-            ),
-            Loss::Unknown => tracing::warn!(
-                "this member does not count toward quorum until all other voters have responded \
-                 and a leader has sent it the lost entries"
-            ),
+            );
+        } else {
+            tracing::info!("this member has recovered its lost log data");
         }
 
         let is_over = loss == Loss::None;
-        let counts_for_quorum = loss != Loss::Unknown;
-        let now = self.handles.context.clock.now();
-        let lost_at = if counts_for_quorum { None } else { Some(now) };
-        self.handles.status.update(|view| view.log_lost_at = lost_at);
-        self.handles
-            .context
-            .recorder
-            .record(&recorder::Event::Recovering { is_over, counts: counts_for_quorum });
+        self.handles.context.recorder.record(&recorder::Event::Recovering { is_over });
         self.handles.lifecycle.change_state(Change::Recovering(!is_over));
     }
 
@@ -664,8 +639,8 @@ impl Node {
 
     /// Handles the applier's report that a snapshot has replaced the state.
     fn handle_installed(&mut self, installed: Installed) {
-        let Installed { applied, conf_state, members, done } = installed;
-        self.core.install_snapshot(applied.index, applied.term, conf_state);
+        let Installed { applied, conf_state, members, sender_term, done } = installed;
+        self.core.install_snapshot(applied.index, applied.term, conf_state, sender_term);
         // The snapshot may include pending requests, which a resend would apply twice.
         self.handles.pending.lock().disable_resends();
         self.outputs.peers.set_all(&members);
@@ -719,7 +694,7 @@ impl Node {
 
     /// Proposes the queued requests, unless they should wait for the next replication round.
     fn propose_if_due(&mut self) {
-        if self.may_be_outdated_copy() {
+        if self.is_superseded() {
             return;
         }
 

@@ -2,10 +2,11 @@
 //! log can't be trusted.
 
 use crate::context::Context;
-use crate::lifecycle::{Change, HaltFile, Lifecycle, StopReason};
+use crate::lifecycle::{Change, HaltFile, Lifecycle, StopReason, replacement_advice};
 use crate::state::State;
 use detcd_env::{Disk, RateLimiter};
 use detcd_raft::Violation;
+use detcd_storage::LOST_ENTRIES;
 use std::sync::Arc;
 
 const RUNBOOK: &str = "docs/runbooks/corruption.md";
@@ -50,11 +51,12 @@ impl Violations {
     fn explain(&self, violation: Violation) -> String {
         match violation {
             Violation::LostEntries { leader, acknowledged, last_index } => format!(
-                "this member has lost log entries: it acknowledged entry {acknowledged} to the \
-                 leader {}, but no longer has it (its log ends at {last_index}). Its data \
-                 directory is an older copy, or the end of its log is missing. It may have lost a \
-                 vote too, so it must recover before participating again ({RUNBOOK})",
+                "{LOST_ENTRIES}: the leader {} has its acknowledgment of entry {acknowledged}, but \
+                 its log lacks that entry and ends at {last_index}. Its data directory is an older \
+                 copy, or the end of its log is missing, so it can't take part again under its ID. \
+                 {}",
                 self.state.describe_member(leader),
+                self.replacement_advice()
             ),
             Violation::MajorityCorrupt => format!(
                 "so many members have lost part of their logs that none can be elected without \
@@ -74,14 +76,21 @@ impl Violations {
                  votes in a cluster with the same ID. Its data directory was empty at startup or \
                  is an older copy. Writes that it has acknowledged since are only in that \
                  directory, so keep it. If you meant to create a new cluster, stop the old members \
-                 and start this one once with --force-new-cluster. Otherwise: {}",
+                 and start this one once with --force-new-cluster. Otherwise, start all other \
+                 members. {}",
                 self.state.describe_member(leader),
                 self.replacement_advice()
             ),
             Violation::FollowerHalted { follower, last_index } => format!(
-                "member {} has a divergent history (its log ends at {last_index}) and is halting. \
-                 See its log output for instructions ({RUNBOOK})",
+                "member {} is halting because its log, which ends at {last_index}, can't be \
+                 trusted. See its log output for instructions ({RUNBOOK})",
                 self.state.describe_member(follower)
+            ),
+            Violation::UnrecoverablePeer { member } => format!(
+                "member {} runs an older release, and has lost its vote or the end of its log. It \
+                 no longer counts toward quorum, and must be replaced before the upgrade continues \
+                 ({RUNBOOK})",
+                self.state.describe_member(member)
             ),
             Violation::FollowerAhead { follower, index } => format!(
                 "member {} has committed entry {index}, which this leader lacks: the cluster has \
@@ -102,13 +111,7 @@ impl Violations {
         }
     }
 
-    /// How to replace this member.
     fn replacement_advice(&self) -> String {
-        format!(
-            "Start all other members. If they elect a leader, remove this one (etcdctl member \
-             remove {:x}), move its files aside (detcdutl set-aside move), add it again, and start \
-             it with --initial-cluster-state existing. If not, see docs/runbooks/disaster.md",
-            self.context.settings.member_id
-        )
+        replacement_advice(&self.context.settings.flags)
     }
 }

@@ -109,8 +109,7 @@ pub(crate) async fn check(
         }
     }
 
-    // A host name may have several addresses, so the old member may still run at another one. A
-    // member that is recovering its log counts as running too.
+    // A host name may have several addresses, so the old member may still run at another one.
     if member.id == settings.member_id || peers.connected_for(member.id).is_some() {
         return Err(Rejection::StillRunning { id: member.id });
     }

@@ -1,17 +1,39 @@
-//! Starts a member whose WAL is corrupt. The member keeps its ID and its intact entries, and the
-//! Raft core recovers the rest from peers (`docs/internals/raft.md`).
+//! Starts a member whose WAL is corrupt. If it still knows its vote and its last entry, it keeps
+//! its ID and its intact entries, and the Raft core recovers the rest from peers
+//! (`docs/internals/raft.md`). Otherwise it does not start.
 
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
 use crate::integrity::set_aside_copies;
+use crate::lifecycle::replacement_advice;
 use detcd_raft::{HardState, Loss};
 use detcd_storage::{DataDir, Salvage, StorageError, Vote, VoteFiles, Wal, WalBatch, WalState};
+
+/// The first thing to try after damage is found.
+const RESTART: &str = "Nothing was changed. A read error may be temporary, so first start the \
+    member again";
+
+/// Checks that neither `detcdutl salvage --write` nor an older release has recorded a loss of
+/// unknown extent. Such a directory is good only for `--force-new-cluster`.
+pub(crate) fn check_recorded_loss(
+    votes: &VoteFiles,
+    config: &ServerConfig,
+) -> Result<(), StartError> {
+    if config.force_new_cluster || votes.get().is_none_or(|vote| vote.loss != Loss::Unknown) {
+        return Ok(());
+    }
+    Err(StartError::DataLost(format!(
+        "this data directory records that the member has lost its vote or the end of its log, so \
+         it can't take part again under its ID. {}",
+        replacement_advice(&config.flags)
+    )))
+}
 
 /// Replaces a log that can't be opened because of `damage`.
 ///
 /// # Errors
-/// Fails without changing anything if entries or a vote are lost and there is no other voter to
-/// recover from.
+/// Fails without changing anything if the vote or the end of the log is lost, or if entries are
+/// lost and there is no other voter to recover from.
 pub(crate) async fn repair(
     data_dir: &DataDir,
     votes: &mut VoteFiles,
@@ -32,25 +54,29 @@ pub(crate) async fn repair(
     let damage = damage.summary();
     if salvage.loss != Loss::None && (!has_others || config.force_new_cluster) {
         let dir = config.data_dir.display();
-        return Err(StartError::Config(format!(
-            "{damage}. There is no other member to recover from: restore a backup, or see what is \
-             left with `detcdutl salvage --data-dir {dir}` (docs/runbooks/corruption.md)"
+        return Err(StartError::DataLost(format!(
+            "{damage}. {RESTART}. There is no other member to recover from: restore a backup, or \
+             see what is left with `detcdutl salvage --data-dir {dir}` \
+             (docs/runbooks/corruption.md)"
         )));
     }
 
-    let kept_index = salvage.last_kept_entry().1;
-    let last_index = salvage.last_index;
     match salvage.loss {
         Loss::None => {
             tracing::warn!(error = damage, "WAL is damaged, but no required entries were lost");
         }
-        Loss::Entries { .. } | Loss::Unknown => {
-            tracing::error!(
-                error = damage,
-                kept_index,
-                last_index,
-                "WAL is damaged; the lost entries will be recovered from the leader"
-            );
+        Loss::Entries { .. } => tracing::error!(
+            error = damage,
+            kept_index = salvage.last_kept_entry().1,
+            last_index = salvage.last_index,
+            "WAL is damaged; the lost entries will be recovered from the leader"
+        ),
+        Loss::Unknown => {
+            return Err(StartError::DataLost(format!(
+                "this member can't read its vote or the end of its log: {damage}. {RESTART}. If \
+                 the error remains, the member can't take part again under its ID. {}",
+                replacement_advice(&config.flags)
+            )));
         }
     }
 

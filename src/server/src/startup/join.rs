@@ -214,7 +214,7 @@ pub(crate) fn initial_member_id(config: &ServerConfig) -> Result<u64, StartError
 fn already_bootstrapped(config: &ServerConfig, id: u64) -> StartError {
     StartError::Config(format!(
         "member {id:x} has already been bootstrapped: {} has lost the data it had under this ID; \
-         remove the member and add it again to get a new ID",
+         run `detcdctl member rejoin` to get a new ID",
         config.name
     ))
 }

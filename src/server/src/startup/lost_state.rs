@@ -56,13 +56,13 @@ pub(crate) async fn open(
 
     // The errors below must not start a WAL repair, which would replace this intact log.
     let Some(position) = position(base, &log, &own) else {
-        return Err(StartError::Config(corruption.to_string()));
+        return Err(StartError::DataLost(corruption.to_string()));
     };
 
     let members = members(&readable, &log, config, env).await?;
     let own_id = log.metadata.member_id;
     if !members.iter().any(|member| member.id != own_id) {
-        return Err(StartError::Config(unrepairable_error(corruption).to_string()));
+        return Err(StartError::DataLost(unrepairable_error(corruption).to_string()));
     }
 
     tracing::error!(

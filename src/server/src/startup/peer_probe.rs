@@ -239,8 +239,8 @@ pub(crate) async fn check_restored(
         return Err(StartError::Config(format!(
             "{} was restored from the same backup and with the same token as the cluster at \
              {url}, which has run since then. To roll back to that backup, stop all members, and \
-             restore it on each with a new --initial-cluster-token. To keep the cluster, remove \
-             this member from it, move its data aside (detcdutl set-aside move) and add it again",
+             restore it on each with a new --initial-cluster-token. To keep the cluster, run \
+             `detcdctl member rejoin`",
             config.data_dir.display()
         )));
     }
@@ -257,8 +257,7 @@ pub(crate) async fn check_restored(
         "{} was restored from a backup as a member of the new cluster {:x}, but {url} is a member \
          of cluster {:x}, which has a leader and expects a member at this peer URL. To replace \
          that cluster, stop all its members, restore the same backup on each, and start them. To \
-         keep it, remove this member from it, move its data aside (detcdutl set-aside move), and \
-         add it again",
+         keep it, run `detcdctl member rejoin`",
         config.data_dir.display(),
         own_metadata.cluster_id,
         info.cluster_id

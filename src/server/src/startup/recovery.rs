@@ -82,6 +82,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     check_halted(&data_dir, config).await?;
 
     let mut votes = VoteFiles::open(env.disk.clone(), &data_dir.vote_dir()).await?;
+    corrupt_wal::check_recorded_loss(&votes, config)?;
     let (found, remotes) = open_or_repair(&data_dir, &mut votes, config, env).await?;
     let Found { manifest, files, state, mut wal, mut log } = found;
     compatibility::check_entries(&log.entries, config.feature_version)?;

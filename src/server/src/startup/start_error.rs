@@ -34,9 +34,9 @@ pub enum StartError {
     SeveralClusters(Vec<String>),
     /// The member with this ID was removed from its cluster.
     #[error(
-        "the member has been permanently removed from the cluster: {0:x} can't rejoin; move its \
-         data aside (detcdutl set-aside move), and add it again to get a new ID. If you have \
-         already done so, start it with --initial-cluster-state existing"
+        "the member has been permanently removed from the cluster: {0:x} can't be used again. To \
+         get a new ID, run `detcdctl member rejoin`. If you have already added the member again, \
+         start it on an empty data directory with --initial-cluster-state existing"
     )]
     Removed(u64),
     /// The member has no data, and this flag asks for etcd's discovery.
@@ -51,6 +51,9 @@ pub enum StartError {
     /// The member previously halted because its log contradicted a peer's.
     #[error("{0}")]
     Halted(String),
+    /// The member has lost data that it can't recover, unless a read error was temporary.
+    #[error("{0}")]
+    DataLost(String),
     /// The memory limit is too low for the keys in the data directory.
     #[error("{0}")]
     Memory(KeyMemoryExceeded),
@@ -70,6 +73,7 @@ impl StartError {
                     || matches!(error, Locked { .. } | NoSpace { .. } | UnfinishedRestore { .. })
             }
             StartError::Config(_)
+            | StartError::DataLost(_)
             | StartError::NoMemberList(_)
             | StartError::OtherMemberList { .. }
             | StartError::SeveralClusters(_)

@@ -2,39 +2,29 @@
 //!
 //! Peers send a member's messages to the process at its listed peer URL, or to any process with the
 //! member's ID if they can't dial that URL (see `link`). A process that peers do not dial therefore
-//! probes the listed URL, and the two processes compare their state. A process exits in two cases:
+//! probes the listed URL, and the two processes compare their state. A process exits if the other
+//! one [`supersedes`] it: that process is running, and has a log that is at least as up to date, so
+//! it can do everything that this one could.
 //!
-//! - The other process [`supersedes`] it. That process is running, counts toward quorum, and has a
-//!   log that is at least as up to date, so it can do everything that this one could.
-//! - It has lost log entries, and is not at a listed peer URL of a cluster that has a leader. It
-//!   does not count toward quorum, and the cluster has one without it.
-//!
-//! Neither case stops the last process of a member that counts toward quorum. A process that exits
-//! must also leave the other one usable: if it acknowledged an entry that the other lacks, the
-//! leader would conclude that the other has lost data. It therefore stays out of Raft once it is
-//! superseded. After it discovers a loss, it also stays out until a probe has had time to arrive
-//! and its peers have confirmed its address.
+//! A process that exits must leave the other one usable: if it acknowledged an entry that the other
+//! lacks, the leader would prove that the other has lost data, and the other would halt. It
+//! therefore stays out of Raft once it is superseded.
 
 use super::streams::Peers;
 use crate::consensus::RaftStatus;
 use crate::context::Context;
-use crate::lifecycle::{Lifecycle, StopReason};
+use crate::lifecycle::{Lifecycle, MemberState, StopReason};
 use crate::state::State;
-use detcd_env::{MonotonicTime, Signal};
+use detcd_env::Signal;
 use detcd_net::Route;
 use detcd_proto::raftpb::{InfoRequest, Process};
 use futures::future::join_all;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The number of checks per election timeout. Writes may stall until the next probe.
 const CHECKS_PER_ELECTION: u32 = 4;
-/// The timeout of a probe, in election timeouts. A process that has lost entries waits this long
-/// for another process's probe before it starts to recover.
+/// The timeout of a probe, in election timeouts.
 const PROBE_ELECTIONS: u32 = 2;
-/// How long recovery stays blocked before the process stops. This allows a `member update` to take
-/// effect, and the log writer to record the loss for the next startup.
-const GRACE_PERIOD: Duration = Duration::from_secs(4);
 
 const GUIDE: &str = "docs/operations/copies.md";
 
@@ -47,8 +37,6 @@ pub(crate) struct CopyDetector {
     pub(crate) peers: Arc<Peers>,
     /// A random number that this process includes in its probes and their responses.
     pub(crate) process_id: u64,
-    /// The loss that this process may recover from, identified by the time of its discovery.
-    pub(crate) recoverable_loss: Signal<Option<MonotonicTime>>,
     /// Whether this process is exiting in favor of another one.
     pub(crate) is_superseded: Signal<bool>,
 }
@@ -65,13 +53,10 @@ enum Responder {
 fn supersedes(other: &Process, own: &Process, is_other_listed: bool) -> bool {
     let other_log = (other.last_term, other.last_index);
     let own_log = (own.last_term, own.last_index);
-    if !other.is_usable || other_log < own_log {
-        return false;
-    }
 
-    // "Usable" means running and counting toward quorum, which `other` does at this point.
-    if !own.is_usable {
-        return true;
+    // A halted process stops by itself, and must first have time to write its halt file.
+    if !own.is_usable || !other.is_usable || other_log < own_log {
+        return false;
     }
 
     // A process with a leader is serving its cluster, and may still be receiving new entries.
@@ -85,13 +70,6 @@ fn supersedes(other: &Process, own: &Process, is_other_listed: bool) -> bool {
 }
 
 impl CopyDetector {
-    /// Whether this process, which has lost log entries, must stay out of Raft because it may be a
-    /// copy. Recovering the entries would let it take the other process's place.
-    pub(crate) fn blocks_recovery(&self) -> bool {
-        let lost_at = self.status.view().log_lost_at;
-        lost_at.is_none() || lost_at != self.recoverable_loss.get()
-    }
-
     /// Handles a probe, and stops this process if the sender supersedes it. Returns the state of
     /// this process after that decision, so that the sender does not exit too.
     pub(crate) fn respond_to_probe(&self, other: &Process) -> Process {
@@ -106,15 +84,8 @@ impl CopyDetector {
 
     /// Runs until the server stops.
     pub(crate) async fn run(self: Arc<Self>) {
-        tokio::select! {
-            biased;
-            route = self.wait_for_original() => {
-                self.stop_superseded(self.explain_duplicate(&route));
-            }
-            () = self.recovery_is_denied() => {
-                self.lifecycle.stop(StopReason::Failed(self.explain_outdated()));
-            }
-        }
+        let route = self.wait_for_original().await;
+        self.stop_superseded(self.explain_duplicate(&route));
     }
 
     fn stop_superseded(&self, reason: String) {
@@ -160,90 +131,18 @@ impl CopyDetector {
         }
     }
 
-    /// Decides after each loss of log entries whether this process may recover them. Completes if
-    /// it must exit instead.
-    async fn recovery_is_denied(&self) {
-        let Context { clock, settings, .. } = &*self.context;
-        loop {
-            let lost_at = match self.status.view().log_lost_at {
-                Some(lost_at) if self.blocks_recovery() => lost_at,
-                // Nothing is lost, or this loss is already being recovered.
-                Some(_) | None => {
-                    clock.sleep(settings.election_timeout).await;
-                    continue;
-                }
-            };
-
-            clock.sleep_until(lost_at + self.probe_timeout()).await;
-            if !self.await_listed_address().await {
-                return;
-            }
-            self.recoverable_loss.set(Some(lost_at));
-        }
-    }
-
-    /// Waits until the peers confirm that this process is at the member's address. Returns false if
-    /// they have a leader, but do not reach it there for the whole grace period. Without a leader,
-    /// their list may be outdated, and an operator could not correct it.
-    async fn await_listed_address(&self) -> bool {
-        let Context { clock, settings, .. } = &*self.context;
-        let mut unlisted_since = None;
-        loop {
-            // This process's own list proves nothing, because an old directory lists its old URL.
-            let responses = self.peers.refresh_infos(self.probe_timeout()).await;
-            let listed = self.listed_urls();
-            if listed.is_empty() {
-                return true;
-            }
-
-            if !responses.is_empty() {
-                if self.is_at(&listed).await {
-                    return true;
-                }
-
-                let since = *unlisted_since.get_or_insert_with(|| {
-                    tracing::warn!(
-                        "log recovery is paused until a peer connects to this member at its \
-                         listed peer URL ({GUIDE})"
-                    );
-                    clock.now()
-                });
-                let has_leader = responses.iter().any(|info| info.leader != 0);
-                if has_leader && clock.now() >= since + GRACE_PERIOD {
-                    return false;
-                }
-            }
-            clock.sleep(settings.election_timeout / CHECKS_PER_ELECTION).await;
-        }
-    }
-
-    /// Whether the peers reach this process at these URLs.
-    async fn is_at(&self, urls: &[String]) -> bool {
-        // Only a peer's connection is proof. After a host name has moved, the old machine still
-        // advertises it, and may even resolve it to itself.
-        if !self.peers.is_dialed() {
-            return false;
-        }
-
-        // Peers also dial advertised URLs. An unlisted one may just be left over from a move.
-        self.advertises_only(urls) || matches!(self.probe(urls).await, Responder::ThisProcess)
-    }
-
     fn advertises_only(&self, urls: &[String]) -> bool {
         self.context.settings.peer_urls.iter().all(|url| urls.contains(url))
     }
 
-    fn probe_timeout(&self) -> Duration {
-        PROBE_ELECTIONS * self.context.settings.election_timeout
-    }
-
     fn own_process(&self) -> Process {
         let view = self.status.view();
+        let has_halted = self.lifecycle.member_state() == MemberState::Stopped;
         Process {
             id: self.process_id,
             cluster_id: self.context.settings.cluster_id,
             member_id: self.context.settings.member_id,
-            is_usable: view.log_lost_at.is_none() && self.lifecycle.stop_reason().is_none(),
+            is_usable: !has_halted && self.lifecycle.stop_reason().is_none(),
             has_leader: view.leader != 0,
             last_term: view.last_term,
             last_index: view.last_index,
@@ -291,7 +190,7 @@ impl CopyDetector {
 
     /// Exchanges states with the process on this route. Returns its state if it is this member.
     async fn process_at(&self, route: &Route) -> Option<Process> {
-        let timeout = self.probe_timeout();
+        let timeout = PROBE_ELECTIONS * self.context.settings.election_timeout;
         let mut client = self.peers.dialer().dial(route, timeout)?;
         let request = InfoRequest { header: None, process: Some(self.own_process()) };
         let response = self.context.clock.within(timeout, client.info(request)).await?;
@@ -316,19 +215,6 @@ impl CopyDetector {
              copy. Keep both until the cluster is healthy. To move the member, stop it before \
              copying its data. To test with its data, restore a backup as a new cluster ({GUIDE})",
             self.state.describe_member(self.context.settings.member_id),
-        )
-    }
-
-    fn explain_outdated(&self) -> String {
-        let id = self.context.settings.member_id;
-        format!(
-            "this data directory appears to be an outdated copy of member {}: it has lost log \
-             entries, and its peers have not reached it at the listed peer URL {}. To test with \
-             its data, restore a backup as a new cluster. Only if this is the real member, check \
-             DNS, firewalls and --initial-advertise-peer-urls, or run `detcdctl member update \
-             {id:x} --peer-urls=URL` with this machine's URL, and start it again ({GUIDE})",
-            self.state.describe_member(id),
-            self.listed_urls().join(","),
         )
     }
 }

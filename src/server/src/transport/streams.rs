@@ -218,7 +218,7 @@ impl Peers {
     }
 
     /// Whether a peer is sending messages over a connection that it opened to this process.
-    pub(super) fn is_dialed(&self) -> bool {
+    fn is_dialed(&self) -> bool {
         self.lock().values().any(|LinkedPeer { peer, .. }| {
             peer.is_in_contact() && peer.activity().received_on == StreamKind::Push
         })

@@ -34,7 +34,6 @@ pub(super) fn is_bulk(payload: &Payload) -> bool {
         | Payload::Vote { .. }
         | Payload::VoteResponse { .. }
         | Payload::AppendResponse { .. }
-        | Payload::RecoveringAppendResponse { .. }
         | Payload::Recover { .. }
         | Payload::RecoverResponse { .. }
         | Payload::Heartbeat { .. }
@@ -73,18 +72,19 @@ fn encode_payload(payload: Payload) -> Wire {
         Payload::AppendResponse { index, reject } => {
             Wire::AppendResponse(encode_response(index, reject))
         }
-        Payload::RecoveringAppendResponse { index, reject } => {
-            Wire::RecoveringAppendResponse(encode_response(index, reject))
-        }
         Payload::Recover { nonce, loss } => {
             Wire::Recover(pb::Recover { nonce, loss: encode_loss(loss) })
         }
-        Payload::RecoverResponse { nonce, index, loss, last: (last_index, last_term), voters } => {
+        Payload::RecoverResponse { nonce, loss, last: (last_index, last_term), voters } => {
             let loss = encode_loss(loss);
             let voters = voters.into_iter().collect();
-            let response =
-                pb::RecoverResponse { nonce, index, loss, last_index, last_term, voters };
-            Wire::RecoverResponse(response)
+            Wire::RecoverResponse(pb::RecoverResponse {
+                nonce,
+                loss,
+                last_index,
+                last_term,
+                voters,
+            })
         }
         Payload::Heartbeat { commit, read_seq, matched: (matched_index, matched_term) } => {
             Wire::Heartbeat(pb::Heartbeat { commit, read_seq, matched_index, matched_term })
@@ -140,13 +140,9 @@ fn decode_payload(from: NodeId, payload: Wire) -> Option<Payload> {
         Wire::AppendResponse(wire) => {
             Payload::AppendResponse { index: wire.index, reject: decode_hint(wire) }
         }
-        Wire::RecoveringAppendResponse(wire) => {
-            Payload::RecoveringAppendResponse { index: wire.index, reject: decode_hint(wire) }
-        }
         Wire::Recover(wire) => Payload::Recover { nonce: wire.nonce, loss: decode_loss(wire.loss) },
         Wire::RecoverResponse(wire) => Payload::RecoverResponse {
             nonce: wire.nonce,
-            index: wire.index,
             loss: decode_loss(wire.loss),
             last: (wire.last_index, wire.last_term),
             voters: wire.voters.into_iter().collect(),

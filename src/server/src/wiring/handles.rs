@@ -252,7 +252,6 @@ impl ServiceHandles {
             lifecycle: handles.lifecycle.clone(),
             peers: handles.peers.clone(),
             process_id: handles.process_id,
-            recoverable_loss: Signal::new(None),
             is_superseded: Signal::new(false),
         });
 

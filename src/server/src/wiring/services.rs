@@ -167,6 +167,7 @@ impl Handles {
             disk: self.disk.clone(),
             lifecycle: self.lifecycle.clone(),
             inbox: self.inbox.clone(),
+            status: self.status.clone(),
             space: self.space.clone(),
             checkpoints: self.checkpoints.clone(),
             files: self.files.clone(),

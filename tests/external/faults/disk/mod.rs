@@ -1,6 +1,6 @@
 //! Corrupts one follower's files at a time in a three-member cluster under load, and checks the
-//! client history. The member is killed before or after the corruption, then restarted with no
-//! other intervention.
+//! client history. The member is killed before or after the corruption, then restarted. It rejoins
+//! with a new ID only if its error message says so.
 
 mod corruption;
 
@@ -9,7 +9,7 @@ use crate::support::{grpc, settings, workload};
 use anyhow::{Context, Result};
 use corruption::{Corruption, below, chance};
 use detcd_proto::etcdserverpb as pb;
-use harness::Cluster;
+use harness::{Cluster, Run, detcdctl};
 use pb::maintenance_client::MaintenanceClient;
 use sim_machine::random::SimRng;
 use std::collections::BTreeMap;
@@ -87,14 +87,32 @@ fn corrupt_a_follower(
 
     let begin = Instant::now();
     cluster.spawn(victim)?;
-    let ready = cluster.wait_ready(victim, RECOVERY_TIMEOUT);
+    let mut ready = cluster.wait_ready(victim, RECOVERY_TIMEOUT);
     let log = cluster.log(victim)?;
+    if log.contains("detcdctl member rejoin") {
+        println!("m{victim}: {kind} at {place}: must rejoin");
+        ready = rejoin(cluster, victim);
+    }
     ready.with_context(|| format!("{kind} at {place}, with this log:\n{log}"))?;
 
     let time = begin.elapsed();
     let has_recovered = log.contains("has recovered its lost log data");
     println!("m{victim}: {kind} at {place}: ready in {time:.1?}; recovery: {has_recovered}");
     times.entry(kind).or_default().push(time);
+    Ok(())
+}
+
+/// Replaces a member that has halted or can't start.
+fn rejoin(cluster: &mut Cluster, member: usize) -> std::io::Result<()> {
+    cluster.kill(member)?;
+    let mut command = detcdctl(&cluster.members[(member + 1) % MEMBERS].client_url);
+    command.args(["member", "rejoin", "--peer-urls", &cluster.members[member].peer_url]);
+    command.arg("--data-dir").arg(&cluster.members[member].dir).run_ok();
+
+    // The same command promotes the member once it is running.
+    cluster.spawn(member)?;
+    cluster.wait_ready(member, RECOVERY_TIMEOUT)?;
+    command.run_ok();
     Ok(())
 }
 

@@ -22,8 +22,8 @@ impl Cluster {
         state.log_corrupt || state.checkpoints_corrupt
     }
 
-    /// Whether the member's log has injected damage that is not repaired yet. Then it may need all
-    /// other voters to recover.
+    /// Whether the member's log has injected damage that is not repaired yet. It may then have to
+    /// be replaced.
     pub fn is_log_corrupt(&self, member: usize) -> bool {
         self.state(member).log_corrupt
     }

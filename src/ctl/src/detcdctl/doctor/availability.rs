@@ -259,7 +259,7 @@ fn report_state(probe: &Probe, report: &mut Report) {
         "recovering" => (
             Warning,
             CORRUPTION,
-            "The member repairs itself, but needs all other voters. Start any that are down. If \
+            "The member repairs itself, but needs a leader. Start any members that are down. If \
              one is lost and there is no leader, run `detcdutl triage`.",
         ),
         "joining" if page.member_id.is_empty() => (

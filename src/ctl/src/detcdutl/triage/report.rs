@@ -4,7 +4,7 @@ use crate::detcdutl::stopped_member::{Access, OpenError, StoppedMember};
 use detcd_raft::{EntryKind, Index, Loss, Term};
 use detcd_state::apply::recorded_members;
 use detcd_state::apply::request::{self, Op};
-use detcd_storage::{ReadableLog, Salvage};
+use detcd_storage::{HALT_FILE, LOST_ENTRIES, ReadableLog, Salvage};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -64,7 +64,11 @@ impl Report {
         let StoppedMember { dir, votes, found } = StoppedMember::open(root, Access::Read).await?;
         let intact = found.last_kept_entry();
         let commit = found.commit();
+        let halt_file = dir.vote_dir().join(HALT_FILE);
+        let is_outdated =
+            std::fs::read(&halt_file).is_ok_and(|text| text.starts_with(LOST_ENTRIES.as_bytes()));
         let condition = match (found.loss, found.earlier_loss) {
+            (Loss::None, _) if is_outdated => Condition::Recovering,
             (Loss::None, Loss::None) => Condition::Complete,
             (Loss::None, Loss::Entries { .. } | Loss::Unknown) => Condition::Recovering,
             (Loss::Entries { .. } | Loss::Unknown, _) => Condition::Damaged,
@@ -89,7 +93,7 @@ impl Report {
             last_index,
             condition,
             has_corrupt_data_files: readable.last_kept_entry() > intact,
-            has_halted: dir.vote_dir().join("halted").exists(),
+            has_halted: halt_file.exists() && !is_outdated,
             voters: readable.members.voters,
             learners: readable.members.learners,
             damage: readable.damage,
