@@ -1,11 +1,14 @@
 //! A restore creates a new cluster, and starting a member never destroys or replaces a running one.
 
 use crate::binary;
-use crate::support::client::{get_request, kv, put, status, wait_writable, with_timeout};
+use crate::support::client::{channel, get_request, kv, put, status, wait_writable, with_timeout};
 use crate::support::members::{assert_start_fails, wait_for_log_lines, wipe};
 use crate::support::timeouts::TIMEOUT;
 use crate::support::tools::{put_and_save, restore, start_with_backup};
-use harness::{Cluster, Run, detcdutl};
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use detcd_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use harness::{Cluster, Run, detcdctl, detcdutl};
 use std::time::Instant;
 
 /// The size of the checksum at the end of a backup.
@@ -201,4 +204,26 @@ async fn a_backup_with_a_changed_value_or_without_its_checksum_is_not_restored()
         assert!(!output.status.success() && output.stderr.contains(reason), "{output}");
         assert!(!data_dir.exists());
     }
+}
+
+#[tokio::test]
+async fn restore_warns_about_an_active_alarm() {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
+    let url = cluster.endpoints().remove(0);
+    let file = cluster.members[0].dir.with_file_name("backup.db");
+    put(&url, "key", "saved").await.unwrap();
+
+    let action = AlarmAction::Activate.into();
+    let alarm = AlarmRequest { action, member_id: 0, alarm: AlarmType::Corrupt.into() };
+    with_timeout(MaintenanceClient::new(channel(&url)).alarm(alarm)).await.unwrap();
+    detcdctl(&url).args(["snapshot", "save"]).arg(&file).run_ok();
+
+    wipe(&mut cluster, &[0]);
+    let advice = restore(&cluster, 0, &file, &[]);
+    assert!(advice.contains("the CORRUPT alarm is active") && advice.contains("alarm disarm"));
+
+    start(&mut cluster, &[0], &[]);
+    put(&url, "key", "rejected").await.unwrap_err();
+    detcdctl(&url).args(["alarm", "disarm"]).run_ok();
+    assert_eq!(value(&cluster, 0).await, "saved");
 }

@@ -268,6 +268,13 @@ async fn restore_member(args: Restore) -> Result<()> {
         restored.cluster_id,
         options.data_dir.display()
     );
+    for alarm in &restored.alarms {
+        eprintln!(
+            "Warning: the {} alarm is active in this backup, and stays active. Once the restored \
+             members are running, clear it with `detcdctl alarm disarm`.",
+            alarm.as_str_name()
+        );
+    }
     advise(&backup, &options).await;
     Ok(())
 }

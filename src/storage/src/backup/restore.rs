@@ -91,7 +91,7 @@ pub struct RestoreOptions {
 }
 
 /// The result of a restore.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct RestoredMember {
     /// The ID of the new cluster.
     pub cluster_id: u64,
@@ -103,6 +103,8 @@ pub struct RestoredMember {
     pub compact_revision: i64,
     /// The number of restored records.
     pub records: u64,
+    /// The kinds of alarm that were active in the backup. As in etcd, they stay active.
+    pub alarms: BTreeSet<AlarmType>,
 }
 
 /// An open backup file.
@@ -503,7 +505,15 @@ pub fn restore_as<'a>(
         create_log(&data_dir, WalMetadata { cluster_id, member_id: own_id }, index).await?;
         restore_marker::remove(&*disk, data_dir.root()).await?;
         let records = files.iter().map(|file| file.records).sum();
-        Ok(RestoredMember { cluster_id, member_id: own_id, revision, compact_revision, records })
+        let alarms = decoded.alarms.list(AlarmType::None).iter().map(|it| it.alarm()).collect();
+        Ok(RestoredMember {
+            cluster_id,
+            member_id: own_id,
+            revision,
+            compact_revision,
+            records,
+            alarms,
+        })
     })
 }
 
