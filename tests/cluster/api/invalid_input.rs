@@ -4,6 +4,7 @@
 use crate::binary;
 use crate::support::client::{channel, get_request, host, kv, with_timeout};
 use crate::support::client::{op, put, put_request, status, wait_writable};
+use crate::support::metrics::metric;
 use detcd_proto::etcdserverpb as pb;
 use harness::{Cluster, Member, eventually_async, http2};
 use std::io::{Read, Write};
@@ -84,6 +85,9 @@ async fn peer_from_another_cluster_is_rejected() {
         foreign.log(0).unwrap().contains("cluster ID mismatch")
     })
     .await;
+
+    // Our member never connects to that cluster, so only the rejection can raise its alert.
+    assert_eq!(metric(&foreign.members[0].client_url, "detcd_foreign_members").await, 1.0);
 
     put(&url, "key", "again").await.unwrap();
     assert_eq!(status(&url).await.unwrap().raft_term, term, "term should not change");

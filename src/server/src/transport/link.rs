@@ -20,6 +20,7 @@
 use super::incoming::{Incoming, RECONNECT};
 use super::outbox::{Batches, OpenStream};
 use super::peer::{Peer, Pull, StreamKind};
+use super::peer_log::CLUSTER_ID_MISMATCH;
 use super::peer_routes::{Candidates, Cause, Connection, SearchResult};
 use super::timeout::AdaptiveTimeout;
 use detcd_env::{Clock, MonotonicTime, Signal};
@@ -387,6 +388,10 @@ impl Link {
             Ok(closed) if closed.removed => self.peer.report_own_removal(),
             Ok(_) => {}
             Err(status) if status.code() == Code::FailedPrecondition => {
+                // The other cluster may not list this member, and so never connect to it.
+                if status.message().contains(CLUSTER_ID_MISMATCH) {
+                    self.peer.record_foreign();
+                }
                 self.peer.log.rejected_by_peer(status.message());
             }
             Err(status) => {
