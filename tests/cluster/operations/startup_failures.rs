@@ -150,3 +150,18 @@ async fn torn_wal_tail_is_truncated() {
     let read = with_timeout(kv(&url).range(get_request("after"))).await.unwrap();
     assert_eq!(read.kvs.len(), 1, "write after the truncation should survive");
 }
+
+#[test]
+fn local_cluster_rejects_the_data_of_another_size() {
+    let dir = harness::scratch_dir("local-cluster").unwrap();
+    fs::create_dir(dir.join("m1")).unwrap();
+
+    // Without the check, the cluster would run until it is stopped.
+    let mut command = std::process::Command::new("timeout");
+    command.arg("30").arg(binary()).args(["local-cluster", "--data-dir"]).arg(&dir);
+    let error = String::from_utf8(command.output().unwrap().stderr).unwrap();
+
+    assert!(error.contains("Run with --members 1"), "{error}");
+    assert!(!dir.join("m2").exists());
+    fs::remove_dir_all(dir).unwrap();
+}

@@ -45,6 +45,11 @@ enum LocalClusterError {
          and start the cluster again."
     )]
     PortInUse { name: String, port: u16, error: io::Error },
+    #[error(
+        "{data_dir} holds a cluster of {existing}, not {requested}. Run with --members {existing}, \
+         or choose another --data-dir."
+    )]
+    OtherSize { data_dir: String, existing: u16, requested: u16 },
     #[error("cannot wait for signals: {0}")]
     Signals(io::Error),
     #[error("cannot start {name}: {error}")]
@@ -68,10 +73,9 @@ pub(crate) fn main(args: &[String]) -> ExitCode {
     let plans: Vec<Plan> = (1..=members).map(|number| plan(number, &data_dir)).collect();
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let outcome = match runtime {
-        Ok(runtime) => runtime.block_on(run(&plans)),
-        Err(error) => Err(LocalClusterError::Runtime(error)),
-    };
+    let outcome = check_size(&data_dir, members)
+        .and_then(|()| runtime.map_err(LocalClusterError::Runtime))
+        .and_then(|runtime| runtime.block_on(run(&plans)));
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -91,6 +95,18 @@ fn plan(number: u16, data_dir: &str) -> Plan {
         client_url: format!("http://127.0.0.1:{port}"),
         peer_url: format!("http://127.0.0.1:{}", port + 1),
         data_dir: format!("{data_dir}/m{number}"),
+    }
+}
+
+/// Checks that any existing data is from a cluster of the same size. Otherwise the additional
+/// members would form a second cluster, or too few would start for a quorum.
+fn check_size(data_dir: &str, requested: u16) -> Result<(), LocalClusterError> {
+    let has_data = |number: &u16| Path::new(&plan(*number, data_dir).data_dir).exists();
+    match (1..=MEMBERS_MAX as u16).rfind(has_data) {
+        Some(existing) if existing != requested => {
+            Err(LocalClusterError::OtherSize { data_dir: data_dir.into(), existing, requested })
+        }
+        Some(_) | None => Ok(()),
     }
 }
 
