@@ -39,6 +39,9 @@ pub(crate) fn parse(command: Command) -> Result<Option<ArgMatches>, UsageError> 
     let program = words.next().unwrap_or_default();
     let words = [vec![program], move_subcommands_first(&command, words.collect())].concat();
 
+    let parent = last_subcommand(&command, &words[1..]);
+    let names: Vec<String> = parent.get_subcommands().map(|it| it.get_name().into()).collect();
+
     let error = match command.try_get_matches_from(words) {
         Ok(matches) => return Ok(Some(matches)),
         Err(error) => error,
@@ -50,7 +53,7 @@ pub(crate) fn parse(command: Command) -> Result<Option<ArgMatches>, UsageError> 
             println!("{}", error.render().to_string().trim_end());
             Ok(None)
         }
-        _ => Err(usage_error(&error, name)),
+        _ => Err(usage_error(&error, name, &names)),
     }
 }
 
@@ -165,13 +168,27 @@ fn subcommand<'a>(command: &'a Command, name: &OsStr) -> Option<&'a Command> {
     }
 }
 
-/// Translates a clap error into etcdctl's wording.
-fn usage_error(error: &clap::Error, program: String) -> UsageError {
+/// The innermost command that the leading `words` name.
+fn last_subcommand<'a>(root: &'a Command, words: &[OsString]) -> &'a Command {
+    let inner = words.first().and_then(|word| subcommand(root, word));
+    inner.map_or(root, |inner| last_subcommand(inner, &words[1..]))
+}
+
+/// Translates a clap error into etcdctl's wording. `commands` are those that an unknown word could
+/// have been meant as.
+fn usage_error(error: &clap::Error, program: String, commands: &[String]) -> UsageError {
     let flag = context(error, ContextKind::InvalidArg).join(", ");
     match error.kind() {
         ErrorKind::InvalidSubcommand => {
             let word = context(error, ContextKind::InvalidSubcommand).join(", ");
-            let similar = context(error, ContextKind::SuggestedSubcommand);
+
+            // clap's measure of similarity misses a single typo in a short word, such as `gte`.
+            let mut similar = commands.to_vec();
+            similar.retain(|command| strsim::osa_distance(command, &word) == 1);
+            if similar.is_empty() {
+                similar = context(error, ContextKind::SuggestedSubcommand).to_vec();
+            }
+
             // A long list of suggestions would not help.
             let suggestion = if (1..=3).contains(&similar.len()) {
                 format!("\n\nDid you mean this?\n\t{}\n", similar.join("\n\t"))
