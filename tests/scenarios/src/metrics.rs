@@ -23,6 +23,25 @@ async fn handled_once(client: &Client, method: &str, code: &str) -> bool {
 }
 
 #[test]
+fn abandoned_requests_count_toward_latency() {
+    Scenario::new().members(2).run(async |cluster| {
+        let client = cluster.client(cluster.leader().await).with_timeout(millis(300));
+        client.get("k").await.unwrap();
+        let metric = async |name| client.metric(name).await.unwrap();
+        let requests = metric("etcd_server_request_duration_seconds_count").await;
+        let ranges = metric("etcd_server_range_duration_seconds_count").await;
+
+        cluster.crash(1 - cluster.leader().await);
+        client.put("k", "v").await.unwrap_err();
+        client.get("k").await.unwrap_err();
+        sleep(millis(100)).await;
+
+        assert_eq!(metric("etcd_server_request_duration_seconds_count").await, requests + 2.0);
+        assert_eq!(metric("etcd_server_range_duration_seconds_count").await, ranges + 1.0);
+    });
+}
+
+#[test]
 fn canceled_and_rejected_requests_are_counted() {
     Scenario::new().members(2).run(async |cluster| {
         let client = cluster.client(0);

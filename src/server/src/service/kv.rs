@@ -1,7 +1,7 @@
 //! The KV service: ranges, puts, deletions, transactions and compactions.
 
 use super::permissions::{Caller, preempt_client_request};
-use super::proposer::Proposer;
+use super::proposer::{Proposer, RequestTimer};
 use super::trusted_state::TrustedState;
 use crate::admission::{QueueSlot, WorkKind};
 use crate::consensus::{Consensus, RaftStatus};
@@ -90,14 +90,9 @@ impl KvService {
         caller: &Caller,
         request: api::RangeRequest,
     ) -> Result<api::RangeResponse> {
-        let started_at = self.context.clock.now();
+        let mut timer = RequestTimer::start(&self.context, RequestTimer::RANGE);
         let response = self.read_range(caller, request).await;
-
-        let success = if response.is_ok() { "true" } else { "false" };
-        let took = (self.context.clock.now() - started_at).as_secs_f64();
-        let durations = &self.context.metrics.range_duration_seconds;
-        durations.with_label_values(&[success]).observe(took);
-        self.proposer.observe("Range", started_at, response.is_ok());
+        timer.has_succeeded = response.is_ok();
         response
     }
 
@@ -467,12 +462,13 @@ impl KvService {
         caller: &Caller,
         request: &api::TxnRequest,
     ) -> Result<response_op::Response> {
-        let started_at = self.context.clock.now();
         validation::check_txn(request, self.context.settings.flags.max_txn_ops)?;
+
+        let mut timer = RequestTimer::start(&self.context, "ReadonlyTxn");
         self.admit_read(caller, is_serializable(request)).await?;
 
         let outcome = self.read(caller, |state| self.start_txn(state, caller, request)).await;
-        self.proposer.observe("ReadonlyTxn", started_at, outcome.is_ok());
+        timer.has_succeeded = outcome.is_ok();
 
         let (_revision, response) = outcome?;
         Ok(response)

@@ -38,6 +38,38 @@ pub struct Proposer {
 /// A client that cancels sooner than this does not indicate a problem with the cluster.
 const FAILED_WRITE_MIN: Duration = Duration::from_millis(500);
 
+/// Records a request's duration when it is dropped, so that one which the client abandons counts
+/// too, as a failure.
+pub(crate) struct RequestTimer<'a> {
+    context: &'a Context,
+    /// The `type` label.
+    kind: &'static str,
+    started_at: MonotonicTime,
+    pub(crate) has_succeeded: bool,
+}
+
+impl RequestTimer<'_> {
+    /// The kind of request that also has a histogram of its own.
+    pub(crate) const RANGE: &'static str = "Range";
+
+    pub(crate) fn start<'a>(context: &'a Context, kind: &'static str) -> RequestTimer<'a> {
+        RequestTimer { context, kind, started_at: context.clock.now(), has_succeeded: false }
+    }
+}
+
+impl Drop for RequestTimer<'_> {
+    fn drop(&mut self) {
+        let Context { clock, metrics, .. } = self.context;
+        let took = (clock.now() - self.started_at).as_secs_f64();
+        let success = if self.has_succeeded { "true" } else { "false" };
+
+        metrics.request_duration_seconds.with_label_values(&[self.kind, success]).observe(took);
+        if self.kind == RequestTimer::RANGE {
+            metrics.range_duration_seconds.with_label_values(&[success]).observe(took);
+        }
+    }
+}
+
 /// Counts a proposal as failed if dropped before the proposal completes. As in etcd, this includes
 /// proposals whose caller disconnects.
 struct FailureCounter<'a> {
@@ -121,17 +153,15 @@ impl Proposer {
         op: Op,
         queue_slot: Option<QueueSlot>,
     ) -> Result<Response> {
-        let kind = operations::of(&op).name;
-        let started_at = self.context.clock.now();
-        let response = self.send_and_await_apply(identity, op, queue_slot, started_at).await;
+        let mut timer = RequestTimer::start(&self.context, operations::of(&op).name);
+        let response = self.send_and_await_apply(identity, op, queue_slot, timer.started_at).await;
 
         // As in etcd, a request that the state machine rejects counts as a success here.
         use Error::{NoLeader, RequestTooLarge, Stopped, Timeout, TooManyRequests};
-        let has_failed = matches!(
+        timer.has_succeeded = !matches!(
             response,
             Err(NoLeader | RequestTooLarge | Stopped | Timeout | TooManyRequests)
         );
-        self.observe(kind, started_at, !has_failed);
         response
     }
 
@@ -218,13 +248,6 @@ impl Proposer {
         // Read the clock under the lock, so that a later request never has an earlier deadline.
         let deadline = self.context.clock.now() + self.context.settings.request_timeout();
         pending.register(bytes, deadline, queue_slot.map(|queue_slot| Box::new(queue_slot) as _))
-    }
-
-    /// Records the duration of a request in the metrics.
-    pub(crate) fn observe(&self, kind: &str, started_at: MonotonicTime, is_ok: bool) {
-        let took = (self.context.clock.now() - started_at).as_secs_f64();
-        let labels = [kind, if is_ok { "true" } else { "false" }];
-        self.context.metrics.request_duration_seconds.with_label_values(&labels).observe(took);
     }
 
     /// Ensures that every member supports a feature version, querying the peers if the cluster has
