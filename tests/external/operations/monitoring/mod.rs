@@ -14,11 +14,14 @@ use harness::certificates::Certificates;
 use harness::{Cluster, Run, detcdctl, faults};
 use prometheus::AlertState::{Firing, Resolved};
 use prometheus::{Prometheus, Targets};
+use queries::expect_panel;
 use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
 const FLAGS: [&str; 2] = ["--quota-backend-bytes=2000000", "--metrics=extensive"];
+/// The title of the dashboard's first panel.
+const MAY_FAIL: &str = "Voters that may fail";
 /// A certificate lifetime short enough to trigger the expiry alert.
 const FIVE_DAYS: Duration = Duration::from_secs(5 * 86_400);
 /// The query that etcd's `etcdMembersDown` alert uses to detect a down member that is not scraped.
@@ -46,6 +49,8 @@ pub(crate) fn run() -> Result<()> {
         ctl(&cluster, &["put", "k", "v"]);
     })?;
 
+    check_healthy_panels(&prometheus, &cluster)?;
+
     check_certificate_alerts(&prometheus, &expiring)?;
     check_slow_disk_alerts(&prometheus, &mut cluster)?;
     archived.check_alerts(&prometheus)?;
@@ -53,6 +58,17 @@ pub(crate) fn run() -> Result<()> {
     check_quota_alert(&prometheus, &cluster)?;
 
     queries::check_selectors(&prometheus)
+}
+
+/// Checks the values that the dashboard shows for two healthy clusters.
+fn check_healthy_panels(prometheus: &Prometheus, cluster: &Cluster) -> Result<()> {
+    expect_panel(prometheus, "detcd", MAY_FAIL, "== 1", || {})?;
+    expect_panel(prometheus, "detcd-secure", MAY_FAIL, "== 0", || {})?;
+    expect_panel(prometheus, "detcd", "Apply lag (entries)", "== 0", || {})?;
+
+    // One grant within the window of ten seconds is a rate of about 0.1, not one for each member.
+    ctl(cluster, &["lease", "grant", "600"]);
+    expect_panel(prometheus, "detcd", "Leases", "> 0.09 < 0.12", || {})
 }
 
 /// A certificate is about to expire. Its renewal fails at first and then succeeds.
@@ -100,10 +116,20 @@ fn check_outage_alerts(prometheus: &Prometheus, cluster: &mut Cluster) -> Result
     cluster.kill(0)?;
     prometheus.wait_for("etcdMembersDown", Firing)?;
     prometheus.wait_for_results(UNREACHED, 1)?;
+    expect_panel(prometheus, "detcd", MAY_FAIL, "== 0", || {})?;
 
     cluster.kill(1)?;
     prometheus.wait_for("etcdNoLeader", Firing)?;
     prometheus.wait_for("etcdInsufficientMembers", Firing)?;
+    expect_panel(prometheus, "detcd", MAY_FAIL, "== -1", || {})?;
+
+    // The client gives up before the server does.
+    let time_out = || {
+        let survivor = &cluster.members[2].client_url;
+        detcdctl(survivor).args(["get", "k", "--command-timeout=700ms"]).succeeds();
+    };
+    expect_panel(prometheus, "detcd", "Failed requests", "> 0.5", time_out)?;
+    expect_panel(prometheus, "detcd", "Request latency", "> 0.5", time_out)?;
 
     // With kubeadm's feature gate, the only running member waits for its peers to compare hashes.
     // That must not be reported as corruption.
