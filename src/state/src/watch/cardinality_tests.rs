@@ -8,6 +8,7 @@ use crate::mvcc::Change;
 use bytes::Bytes;
 use detcd_proto::Result;
 use detcd_proto::etcdserverpb::WatchCreateRequest;
+use detcd_proto::etcdserverpb::watch_create_request::FilterType;
 use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -125,6 +126,36 @@ fn mass_expiry_does_not_publish_each_revision_to_each_watcher() {
     for stream in streams {
         let events = hub.next(stream).unwrap().events;
         assert!(events.into_iter().map(|event| event.kv.unwrap().mod_revision).eq(2..258));
+    }
+}
+
+#[test]
+fn compaction_after_a_mass_expiry_does_not_cancel_unaffected_watchers() {
+    let mut hub = Hub::new(HubOptions::default(), 1);
+    let mut store = ModelStore::default();
+    put(&mut hub, &mut store, 0..256);
+    let other_key =
+        watch(&mut hub, 1, |_| WatchCreateRequest { key: key(300), ..Default::default() });
+    let no_deletes = watch(&mut hub, 1, |_| WatchCreateRequest {
+        filters: vec![FilterType::Nodelete.into()],
+        ..from_key(0)
+    });
+    for _ in 0..WATCHERS {
+        watch(&mut hub, 1, from_key);
+    }
+
+    for number in 0..256 {
+        store.write(&[(key(number), None)]);
+    }
+    hub.publish_all(store.past[1..].iter().map(|revision| (revision.main, &revision.changes)));
+    assert!(hub.is_behind(), "the expiry should exceed the work limit");
+    store.compact(store.revision());
+    while hub.catch_up(&store, StepBudget::default()) {}
+
+    put(&mut hub, &mut store, 300..301);
+    for stream in [other_key, no_deletes] {
+        let response = hub.next(stream).unwrap();
+        assert_eq!((response.canceled, response.events.len()), (false, 1));
     }
 }
 

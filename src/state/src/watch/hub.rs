@@ -429,7 +429,8 @@ impl Hub {
     }
 
     /// Publishes the consecutive revisions of one entry, such as a batch of lease expiries. If that
-    /// visits too many watchers, they read the remaining revisions from history instead.
+    /// visits too many watchers, those with events in the remaining revisions read them from
+    /// history instead. The others stay synced, so that a compaction cannot cancel them.
     pub fn publish_all<'a>(
         &mut self,
         revisions: impl Iterator<Item = (i64, &'a Arc<Vec<Change>>)>,
@@ -438,15 +439,21 @@ impl Hub {
         let work_max = self.work.pending() + (PUBLISH_WORK_MAX.get() + self.watcher_count) as u64;
 
         let mut last_skipped = None;
+        let mut skipped = Vec::new();
         for (revision, changes) in revisions {
             if self.work.pending() < work_max {
                 self.publish(revision, changes);
             } else {
                 last_skipped = Some(revision);
+                skipped.extend(changes.iter().map(|change| (change.deleted, &change.kv.key[..])));
             }
         }
+
         if let Some(revision) = last_skipped {
-            self.skip_to(revision);
+            // The keys of each revision are already sorted, so this only merges them.
+            self.work.add_sequential(skipped.len());
+            skipped.sort();
+            self.skip(revision, |watcher| has_event_in(watcher, &skipped));
         }
     }
 
@@ -462,6 +469,11 @@ impl Hub {
     /// Advances to `revision` without publishing, as when a snapshot replaces the store. Watchers
     /// resume from their positions and read the intervening events from history exactly once.
     pub fn skip_to(&mut self, revision: i64) {
+        self.skip(revision, |_| true);
+    }
+
+    /// Like `skip_to`, but a watcher stays synced unless it `may_have_events` in between.
+    fn skip(&mut self, revision: i64, may_have_events: impl Fn(&Watcher) -> bool) {
         assert!(
             revision >= self.revision,
             "revision regressed from {} to {revision}",
@@ -470,7 +482,7 @@ impl Hub {
         self.work.add(self.watcher_count);
         for (slot, watcher) in self.watchers.iter_mut().enumerate() {
             let Some(watcher) = watcher else { continue };
-            if watcher.state == WatcherState::Synced {
+            if watcher.state == WatcherState::Synced && may_have_events(watcher) {
                 watcher.next = watcher.next.max(self.revision + 1);
                 if watcher.next <= revision {
                     watcher.state = WatcherState::Behind;
@@ -851,4 +863,15 @@ impl Hub {
     pub(super) fn stream(&mut self, id: u32) -> &mut Stream {
         self.streams[id as usize].as_mut().expect("the stream is open")
     }
+}
+
+/// Whether a watcher has an event among `changes`, which are sorted pairs of whether the change is
+/// a deletion, and its key.
+fn has_event_in(watcher: &Watcher, changes: &[(bool, &[u8])]) -> bool {
+    let mut kinds = [false, true].into_iter().filter(|is_delete| watcher.passes_filter(*is_delete));
+    kinds.any(|is_delete| {
+        let start = (is_delete, &watcher.range.start[..]);
+        let first = changes.get(changes.partition_point(|change| *change < start));
+        first.is_some_and(|(kind, key)| *kind == is_delete && watcher.range.contains(key))
+    })
 }
