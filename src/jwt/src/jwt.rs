@@ -32,11 +32,19 @@ struct Claims {
     #[serde(deserialize_with = "whole_seconds")]
     exp: u64,
     /// When the token becomes valid ("not before"). Only other issuers set it.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "not_null", skip_serializing_if = "Option::is_none")]
     nbf: Option<f64>,
     /// The fingerprint of the user's password, in hexadecimal. etcd ignores it.
     #[serde(skip_serializing_if = "Option::is_none")]
     credential: Option<String>,
+}
+
+/// A token's payload. Parsing `Claims` directly would also accept an array of its fields.
+type Payload = serde_json::Map<String, serde_json::Value>;
+
+/// Parses an optional claim that is present. As in etcd, `null` does not count as absent.
+fn not_null<'de, D: Deserializer<'de>>(from: D) -> Result<Option<f64>, D::Error> {
+    f64::deserialize(from).map(Some)
 }
 
 /// Parses a timestamp in seconds. Other issuers may include a fraction, which is dropped as in
@@ -243,8 +251,8 @@ fn ecdsa_key(
     EcdsaKeyPair::from_private_key_der(algorithm, der.secret_der()).map_err(invalid_private_key)
 }
 
-/// Returns the claims of a token (`header.claims.signature`) if its ES512 signature is valid.
-fn verify_es512(token: &str, public: &ParsedPublicKey) -> Option<Claims> {
+/// Returns the payload of a token (`header.claims.signature`) if its ES512 signature is valid.
+fn verify_es512(token: &str, public: &ParsedPublicKey) -> Option<Payload> {
     let (signed, signature) = token.rsplit_once('.')?;
     public.verify_sig(signed.as_bytes(), &BASE64.decode(signature).ok()?).ok()?;
 
@@ -281,7 +289,7 @@ impl Signer for Jwt {
     }
 
     fn user(&self, token: &str, now: Duration) -> Option<User> {
-        let claims = match &self.keys {
+        let payload = match &self.keys {
             Keys::Library { algorithm, public, .. } => {
                 // Expiry is checked below against `now`. The library would use the system clock.
                 let mut validation = Validation::new(*algorithm);
@@ -289,10 +297,11 @@ impl Signer for Jwt {
                 // As in etcd, no audience is configured, and any is accepted.
                 validation.validate_aud = false;
                 validation.required_spec_claims.clear();
-                jsonwebtoken::decode::<Claims>(token, public, &validation).ok()?.claims
+                jsonwebtoken::decode::<Payload>(token, public, &validation).ok()?.claims
             }
             Keys::Es512 { public, .. } => verify_es512(token, public)?,
         };
+        let claims = Claims::deserialize(payload).ok()?;
 
         let password = match &claims.credential {
             Some(hex) => Some(Fingerprint(u64::from_str_radix(hex, 16).ok()?)),
@@ -308,6 +317,7 @@ impl Signer for Jwt {
     }
 
     fn claimed_revision(&self, token: &str) -> Option<u64> {
+        // Any client can send this payload, so do not allocate for its unknown claims.
         let claims = BASE64.decode(token.split('.').nth(1)?).ok()?;
         Some(serde_json::from_slice::<Claims>(&claims).ok()?.revision)
     }
@@ -343,6 +353,43 @@ mod tests {
         assert_eq!(signer(b"one").user(&token, secs(110)), None);
         assert_eq!(signer(b"two").user(&token, secs(100)), None);
         assert_eq!(signer(b"one").user("ann.7", secs(100)), None);
+    }
+
+    /// Signs a header and a payload as they are.
+    fn sign_json(jwt: &Jwt, header: &str, payload: &str) -> String {
+        let signed = format!("{}.{}", BASE64.encode(header), BASE64.encode(payload));
+        let signature = match &jwt.keys {
+            Keys::Library { algorithm, private, .. } => {
+                let key = private.as_ref().unwrap();
+                jsonwebtoken::crypto::sign(signed.as_bytes(), key, *algorithm).unwrap()
+            }
+            Keys::Es512 { private, .. } => {
+                let key = private.as_ref().unwrap();
+                BASE64.encode(key.sign(&SystemRandom::new(), signed.as_bytes()).unwrap())
+            }
+        };
+        format!("{signed}.{signature}")
+    }
+
+    #[test]
+    fn payload_must_be_an_object_with_numeric_times() {
+        for method in ["ES256", "ES512"] {
+            let (private, _) = test_keys(method);
+            let jwt = Jwt::new(method, None, Some(private.as_bytes()), secs(10)).unwrap();
+            let header = format!(r#"{{"alg":"{method}"}}"#);
+
+            for (payload, is_valid) in [
+                (r#"{"username":"ann","revision":7,"exp":200}"#, true),
+                (r#"{"username":"ann","revision":7,"exp":200,"nbf":50}"#, true),
+                (r#"{"username":"ann","revision":7,"exp":200,"nbf":null}"#, false),
+                (r#"{"username":"ann","revision":7,"exp":null}"#, false),
+                (r#"{"username":"ann","revision":7}"#, false),
+                (r#"["ann",7,200,50,null]"#, false),
+            ] {
+                let user = jwt.user(&sign_json(&jwt, &header, payload), secs(100));
+                assert_eq!(user.is_some(), is_valid, "{method}: {payload}");
+            }
+        }
     }
 
     #[test]
