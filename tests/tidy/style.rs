@@ -44,6 +44,8 @@ const BANS: &[(&str, &[&str], &str)] = &[
             "env/threshold.rs",
             "server/lock_order.rs",
             "server/data_files/block_reader.rs",
+            // Only in test builds, which this check does not recognize.
+            "net/tls/x509.rs",
         ],
         "a field of whoever owns the state",
     ),

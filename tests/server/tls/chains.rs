@@ -469,13 +469,100 @@ fn rotations() -> Vec<Case> {
     ]
 }
 
+/// Gives a certificate an authority key identifier with a serial number that its issuer no longer
+/// has, as after a renewal by easy-rsa.
+fn outdated(subject: Subject) -> Subject {
+    subject.optional(AUTHORITY_KEY_ID, &der(0x82, &[1]))
+}
+
+/// Chains with intermediates, in which a key identifier does not match the issuer or is missing.
+fn key_identifiers() -> Vec<Case> {
+    let renewed = || outdated(ca());
+    let [root, cross_signed] = with_one_name(ca(), ca());
+    let [v1_root, v1_leaf] = with_one_name(ca(), plain().version_1());
+    let policy = der(SEQUENCE, &der(OID, &[42, 3]));
+    let requires_policy = |ca: Subject| ca.critical(POLICY_CONSTRAINTS, &der(0x80, &[0]));
+    let in_a_org = || named(DNS, "x.a.org");
+    vec![
+        case("renewed root, new serial", Accepted, &[ca(), renewed(), plain()]),
+        case(
+            "renewed root, new key ID",
+            Accepted,
+            &[ca().key_ids(2, 2), ca().key_ids(3, 1), plain()],
+        ),
+        case("renewed intermediate", Accepted, &[ca(), ca(), outdated(plain())]),
+        case("all CAs renewed", Accepted, &[ca(), renewed(), renewed(), outdated(plain())]),
+        case(
+            "cross-signed without key IDs",
+            Accepted,
+            &[root.clone(), cross_signed.clone(), plain()],
+        ),
+        case("cross-signed, with an intermediate", Accepted, &[root, cross_signed, ca(), plain()]),
+        custom("renewed root, the old one sent along", Accepted, |root, issuer, leaf| {
+            let old_root = self_signed(&root.clone().expired());
+            let intermediate = outdated(issuer.clone()).signed_by(root);
+            Chain::new(self_signed(root), leaf.signed_by(issuer) + &old_root + &intermediate, leaf)
+        }),
+        custom("renewed root, forged intermediate", Rejected, |root, issuer, leaf| {
+            let forged = outdated(issuer.clone()).signed_by(&same_name_ca(root));
+            Chain::new(self_signed(root), leaf.signed_by(issuer) + &forged, leaf)
+        }),
+        custom("renewed root, forged leaf", Rejected, |root, issuer, leaf| {
+            let intermediate = outdated(issuer.clone()).signed_by(root);
+            let sent = leaf.signed_by(&same_name_ca(issuer)) + &intermediate;
+            Chain::new(self_signed(root), sent, leaf)
+        }),
+        case("renewed root, expired", Rejected, &[ca().expired(), renewed(), plain()]),
+        case("renewed root, not a CA", Rejected, &[plain().no_ca(), renewed(), plain()]),
+        case(
+            "renewed root, for servers only",
+            Rejected,
+            &[ca().usage(SERVER_AUTH), renewed(), plain()],
+        ),
+        case("renewed root, pathlen 0", Rejected, &[plain().ca_of_depth(0), renewed(), plain()]),
+        case("renewed root, pathlen 1", Accepted, &[plain().ca_of_depth(1), renewed(), plain()]),
+        case("renewed root, name not permitted", Rejected, &[dns_ca(), renewed(), bad_org()]),
+        case(
+            "renewed root, name permitted",
+            Stricter("reissue"),
+            &[dns_ca(), renewed(), in_a_org()],
+        ),
+        case("version 1 with its root's name as a CA", Rejected, &[v1_root, v1_leaf, plain()]),
+        below("renewed root, CA:FALSE", Rejected, outdated(plain().no_ca()), plain()),
+        below("renewed root, no keyCertSign", Rejected, renewed().only_signing(), plain()),
+        below("renewed root, intermediate expired", Rejected, renewed().expired(), plain()),
+        below("renewed root, leaf expired", Rejected, renewed(), plain().expired()),
+        below(
+            "renewed root, unknown extension",
+            Rejected,
+            renewed().critical(UNKNOWN, &[]),
+            plain(),
+        ),
+        below("renewed root, constraint obeyed", Accepted, outdated(dns_ca()), in_a_org()),
+        below("renewed root, constraint violated", Rejected, outdated(dns_ca()), bad_org()),
+        below("renewed intermediate, expired", Rejected, ca().expired(), outdated(plain())),
+        below("renewed intermediate, name not permitted", Rejected, dns_ca(), outdated(bad_org())),
+        below("renewed root, policy missing", Rejected, requires_policy(renewed()), plain()),
+        case(
+            "renewed root, policy missing above",
+            Rejected,
+            &[
+                ca(),
+                renewed(),
+                requires_policy(ca().optional(POLICIES, &policy)),
+                plain().optional(POLICIES, &policy),
+            ],
+        ),
+    ]
+}
+
 /// A root and a leaf that has been given the root's name.
 fn with_one_name(root: Subject, leaf: Subject) -> [Subject; 2] {
     let leaf = leaf.with_name(root.name.clone());
     [root, leaf]
 }
 
-/// Cases generated with `openssl`, each with a root, a leaf and the leaf's key.
+/// Cases generated with `openssl` or `certtool`, each with a root, a leaf and the leaf's key.
 fn made_by_openssl() -> Vec<Case> {
     let sections = include_str!("testdata/chains.pem").split("== ").skip(1);
     let cases = sections.map(|section| {
@@ -503,6 +590,7 @@ fn cases() -> Vec<Case> {
         malformed(),
         irregular(),
         rotations(),
+        key_identifiers(),
         made_by_openssl(),
     ]
     .into_iter()
@@ -552,7 +640,9 @@ fn describe(is_served: bool) -> &'static str {
 #[tokio::test]
 async fn chains_are_checked_as_etcd_checks_them() {
     /// etcd's verdict on these cases depends on the version of Go that built it.
-    const DEPEND_ON_GO: [&str; 7] = [
+    const DEPEND_ON_GO: [&str; 9] = [
+        "renewed root, policy missing",
+        "renewed root, policy missing above",
         "required policy is present",
         "mapping from anyPolicy",
         "required policy is missing",

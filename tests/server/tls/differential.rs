@@ -89,6 +89,12 @@ fn generate(rng: &mut StdRng) -> Case {
     let mut subjects: Vec<Subject> = (0..rng.random_range(1..4)).map(|_| random_ca(rng)).collect();
     subjects.push(leaf());
 
+    // Key identifiers that are outdated in half of the links, as after a CA is renewed.
+    if rng.random_bool(0.3) {
+        let mut with_ids = |subject: Subject| subject.key_ids(1, rng.random_range(1..3));
+        subjects = subjects.into_iter().map(&mut with_ids).collect();
+    }
+
     let last = subjects.len() - 1;
     for _ in 0..rng.random_range(1..3) {
         let index = if rng.random_bool(0.6) { last } else { rng.random_range(0..last) };

@@ -12,6 +12,7 @@ mod issuer;
 mod listeners;
 mod members;
 mod mutator;
+mod own_chain;
 mod peer_port;
 mod reload;
 mod users;

@@ -95,17 +95,17 @@ impl Certificate {
     /// Returns the subject's common name and URI SANs. If there are several common names, the last
     /// one wins, as in Go.
     pub fn name(&self) -> SubjectNames {
-        let attributes = self.0.subject().attributes();
-        let common_name = attributes.iter().rfind(|attribute| attribute.is_common_name);
         let uris = self.alternative_names().filter_map(|name| match name {
             GeneralName::Uri(uri) => String::from_utf8(uri).ok(),
             _ => None,
         });
+        SubjectNames { common_name: self.common_name(), uris: uris.collect() }
+    }
 
-        SubjectNames {
-            common_name: common_name.and_then(decode_string).unwrap_or_default(),
-            uris: uris.collect(),
-        }
+    fn common_name(&self) -> String {
+        let attributes = self.0.subject().attributes();
+        let common_name = attributes.iter().rfind(|attribute| attribute.is_common_name);
+        common_name.and_then(decode_string).unwrap_or_default()
     }
 
     /// Whether the issuer equals the subject, as in a root certificate.
@@ -146,7 +146,7 @@ impl Certificate {
 impl fmt::Display for Certificate {
     /// Identifies the certificate in logs. Fields are truncated because they may be untrusted.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name: String = self.name().common_name.chars().take(64).collect();
+        let name: String = self.common_name().chars().take(64).collect();
         let serial = self.serial().iter().take(20).map(|byte| format!("{byte:02x}"));
         let serial = serial.collect::<Vec<_>>().join(":");
         write!(f, "the certificate {name:?} (serial {serial})")

@@ -33,7 +33,7 @@ pub(crate) type Serials = BTreeSet<Vec<u8>>;
 /// A set of trusted CAs.
 #[derive(Debug)]
 pub struct TrustedCas {
-    roots: Roots,
+    pub(super) roots: Roots,
     /// The CA names to send to clients. Empty if there are too many.
     subjects: Vec<DistinguishedName>,
 }

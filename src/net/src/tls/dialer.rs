@@ -106,7 +106,7 @@ impl MemberDialer {
 }
 
 /// The flag for a certificate that is used only on outbound peer connections.
-pub(crate) const CLIENT_CERT_FLAG: &str = "--peer-client-cert-file";
+const CLIENT_CERT_FLAG: &str = "--peer-client-cert-file";
 
 /// Returns the certificate to present on outbound peer connections.
 pub(crate) fn identity(

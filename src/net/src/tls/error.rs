@@ -130,13 +130,18 @@ pub(crate) enum ChainError {
     )]
     UnsupportedConstraint(String),
     #[error(
+        "{0} has name or policy constraints, so each authority key identifier in the chain must \
+         match its issuer: reissue the certificates that predate their CA's renewal"
+    )]
+    UnenforcedConstraint(String),
+    #[error(
         "{0} has a key that is too weak or unsupported: use RSA with 2048 to 8192 bits, ECDSA \
          P-256, P-384 or P-521, or Ed25519"
     )]
     UnsupportedKey(String),
     #[error(
         "{0} is signed with an algorithm that is too weak or unsupported: sign it again with \
-         SHA-256"
+         SHA-256, and with a 32-byte salt if it uses RSA-PSS"
     )]
     UnsupportedSignature(String),
     /// Any other error from AWS-LC, in its own words.

@@ -50,9 +50,17 @@ impl Identity {
 
     /// The period in which the current certificate and its intermediate CAs are all valid.
     pub(crate) fn validity(&self) -> Option<Validity> {
-        let current = self.0.current();
-        let chain = current.cert.iter().filter_map(|der| Certificate::parse(der).ok());
-        chain.map(|certificate| certificate.validity()).reduce(Validity::intersection)
+        self.chain().iter().map(Certificate::validity).reduce(Validity::intersection)
+    }
+
+    /// The current certificate, followed by its intermediate CAs.
+    pub(crate) fn chain(&self) -> Vec<Certificate> {
+        self.0.current().cert.iter().filter_map(|der| Certificate::parse(der).ok()).collect()
+    }
+
+    /// The number of successful reloads.
+    pub(crate) fn reloads(&self) -> u64 {
+        self.0.reloads()
     }
 }
 

@@ -1,7 +1,7 @@
-//! Monitors the configured TLS files for certificate expiry and reload failures.
+//! Monitors the configured TLS files for certificate expiry, reload failures and broken chains.
 
 use crate::tls::checks::{Serials, TrustedCas};
-use crate::tls::identity::Identity;
+use crate::tls::own_chain::OwnChain;
 use crate::tls::reloaded::Reloadable;
 use crate::tls::validity::Validity;
 use detcd_env::{Clock, read_in_pool};
@@ -30,7 +30,7 @@ pub struct FileStatus {
 #[derive(Clone)]
 pub enum TlsFile {
     /// A certificate that this member presents, and its key.
-    Own(Arc<Identity>),
+    Own(OwnChain),
     /// The trusted CAs.
     Trusted(Arc<Reloadable<TrustedCas>>),
     /// A revocation list.
@@ -41,7 +41,7 @@ impl TlsFile {
     /// The flag that specifies the file.
     fn flag(&self) -> &'static str {
         match self {
-            TlsFile::Own(identity) => identity.flag(),
+            TlsFile::Own(own) => own.identity.flag(),
             TlsFile::Trusted(trusted) => trusted.flag(),
             TlsFile::Revoked(revoked) => revoked.flag(),
         }
@@ -49,7 +49,7 @@ impl TlsFile {
 
     fn reload(&self) {
         match self {
-            TlsFile::Own(identity) => identity.reload(),
+            TlsFile::Own(own) => own.identity.reload(),
             TlsFile::Trusted(trusted) => trusted.reload(),
             TlsFile::Revoked(revoked) => revoked.reload(),
         }
@@ -57,7 +57,7 @@ impl TlsFile {
 
     fn has_failed(&self) -> bool {
         match self {
-            TlsFile::Own(identity) => identity.has_failed(),
+            TlsFile::Own(own) => own.identity.has_failed(),
             TlsFile::Trusted(trusted) => trusted.has_failed(),
             TlsFile::Revoked(revoked) => revoked.has_failed(),
         }
@@ -72,7 +72,7 @@ impl TlsFile {
     /// The period in which all certificates in the file are valid.
     fn validity(&self) -> Option<Validity> {
         match self {
-            TlsFile::Own(identity) => identity.validity(),
+            TlsFile::Own(own) => own.identity.validity(),
             TlsFile::Trusted(trusted) => trusted.current().validity(),
             TlsFile::Revoked(_) => None,
         }
@@ -87,10 +87,12 @@ fn is_due_for_renewal(validity: Validity, now: i64) -> bool {
 }
 
 /// Periodically calls `report` with the status of each file, and warns of certificates that expire
-/// soon or are outside their validity period. It never completes.
+/// soon or are outside their validity period. At startup and after each reload, it also warns if
+/// the member's own chain fails to verify. It never completes.
 pub async fn watch(files: Vec<TlsFile>, report: impl Fn(FileStatus), clock: &dyn Clock) {
     let mut warned_at = vec![None; files.len()];
     let mut last_warnings = vec![None; files.len()];
+    let mut verified_reloads = vec![None; files.len()];
     loop {
         let seconds = i64::try_from(clock.wall().as_secs()).unwrap_or(i64::MAX);
         for (index, file) in files.iter().enumerate() {
@@ -98,6 +100,15 @@ pub async fn watch(files: Vec<TlsFile>, report: impl Fn(FileStatus), clock: &dyn
             let flag = file.flag().trim_start_matches('-');
             let expires_at = validity.map(|validity| validity.not_after);
             report(FileStatus { flag, expires_at, reload_failed: file.has_failed() });
+
+            if let TlsFile::Own(own) = file {
+                let reloads = own.reloads();
+                if verified_reloads[index].replace(reloads) != Some(reloads)
+                    && let Some(text) = own.warning(clock.wall())
+                {
+                    tracing::warn!(flag, "{text}");
+                }
+            }
 
             let Some(validity) = validity else { continue };
             let is_due = warned_at[index].is_none_or(|at| clock.now() - at >= WARNING_INTERVAL);

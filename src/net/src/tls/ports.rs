@@ -1,13 +1,14 @@
 //! Builds the TLS state for all of a server's ports from its configuration.
 
 use crate::connect::Connect;
-use crate::tls::certificate;
+use crate::tls::certificate::{self, Usage};
 use crate::tls::chain::Roots;
 use crate::tls::checks::CertificatePolicy;
 use crate::tls::dialer::{self, MemberDialer};
 use crate::tls::error::TlsError;
 use crate::tls::identity::Identity;
 use crate::tls::monitor::TlsFile;
+use crate::tls::own_chain::OwnChain;
 use crate::tls::self_signed::SelfSigned;
 use crate::tls::server::Server;
 use crate::tls::sockets::SocketOptions;
@@ -46,13 +47,10 @@ impl Ports {
         let client_checks = Arc::new(CertificatePolicy::new(&tls.clients)?);
         let member_checks = Arc::new(CertificatePolicy::new(&tls.members)?);
 
-        // List the dialer's certificate only if it is separate from the peer port's.
-        let separate =
-            dialing.iter().filter(|identity| identity.flag() == dialer::CLIENT_CERT_FLAG);
-        let mut files = Vec::new();
-        for identity in clients.iter().chain(&members).chain(separate) {
-            files.push(TlsFile::Own(identity.clone()));
-        }
+        let client_chains = own_chains(clients.as_ref(), None, &client_checks);
+        let member_chains = own_chains(members.as_ref(), dialing.as_ref(), &member_checks);
+        let mut files =
+            Vec::from_iter(client_chains.into_iter().chain(member_chains).map(TlsFile::Own));
         for checks in [&client_checks, &member_checks] {
             files.extend(checks.file().cloned().map(TlsFile::Trusted));
             files.extend(checks.crl_file().cloned().map(TlsFile::Revoked));
@@ -68,6 +66,28 @@ impl Ports {
     }
 }
 
+/// The distinct certificates with which one port accepts and opens connections.
+fn own_chains(
+    serving: Option<&Arc<Identity>>,
+    dialing: Option<&Arc<Identity>>,
+    checks: &CertificatePolicy,
+) -> Vec<OwnChain> {
+    let chain = |identity: &Arc<Identity>, usages| OwnChain {
+        identity: identity.clone(),
+        trusted: checks.file().cloned(),
+        usages,
+    };
+
+    if let Some(both) = serving
+        && dialing.is_some_and(|dialing| Arc::ptr_eq(dialing, both))
+    {
+        return vec![chain(both, &[Usage::Server, Usage::Client])];
+    }
+    let serving = serving.map(|identity| chain(identity, &[Usage::Server]));
+    let dialing = dialing.map(|identity| chain(identity, &[Usage::Client]));
+    serving.into_iter().chain(dialing).collect()
+}
+
 /// With the `SetMemberLocalAddr` feature gate, a member dials from its first advertised address
 /// that peers can reach (etcd, `InferLocalAddr`).
 fn dialing_options(config: &Config) -> SocketOptions {
@@ -81,25 +101,31 @@ fn dialing_options(config: &Config) -> SocketOptions {
 }
 
 /// Validates the files that `Ports::open` would read, without generating any certificate. Returns
-/// a warning for each file with a certificate that is expired or not yet valid.
+/// a warning for each file with a certificate that is expired or not yet valid, and for each of the
+/// member's chains that names an issuer in its CA file but fails to verify.
 ///
 /// # Errors
 /// Fails if a file is unreadable or invalid, or an allowed host name is malformed.
 pub fn check_files(config: &Config, now: Duration) -> Result<Vec<String>, TlsError> {
-    let mut files = Vec::new();
+    let mut warnings = Vec::new();
     for port in [&config.tls.clients, &config.tls.members] {
-        files.extend(CertificatePolicy::new(port)?.file().cloned().map(TlsFile::Trusted));
-        if !port.auto {
-            let serving = identity(config, port, now)?;
-            let dialing = dialer::identity(port, serving.as_ref())?;
-            files.extend(serving.into_iter().chain(dialing).map(TlsFile::Own));
+        let checks = CertificatePolicy::new(port)?;
+        let trusted = checks.file().cloned().map(TlsFile::Trusted);
+        warnings.extend(trusted.and_then(|file| file.date_warning(now)));
+        if port.auto {
+            continue;
+        }
+
+        let serving = identity(config, port, now)?;
+        let dialing = dialer::identity(port, serving.as_ref())?;
+        // The server never dials with the client port's certificate.
+        let is_peer_port = !port.prefix.is_empty();
+        let dialing = if is_peer_port { dialing } else { None };
+        for own in own_chains(serving.as_ref(), dialing.as_ref(), &checks) {
+            warnings.extend(own.warning(now));
+            warnings.extend(TlsFile::Own(own).date_warning(now));
         }
     }
-
-    // A port usually serves and dials with the same certificate.
-    let mut warnings: Vec<String> =
-        files.iter().filter_map(|file| file.date_warning(now)).collect();
-    warnings.dedup();
     Ok(warnings)
 }
 

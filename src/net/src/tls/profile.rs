@@ -2,10 +2,10 @@
 //! usages, the root's path length, the strength of keys and signatures, and the syntax of names.
 
 use crate::tls::certificate::{Certificate, Usage, decode_string};
-use crate::tls::der::is_der;
+use crate::tls::der::{is_der, is_equal_except_for_nulls};
 use crate::tls::error::ChainError;
 use crate::tls::provider;
-use crate::tls::x509::GeneralName;
+use crate::tls::x509::{GeneralName, read_der_value};
 use aws_lc_sys as ffi;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -103,9 +103,12 @@ fn check_key(certificate: &Certificate) -> Result<(), ChainError> {
 
 /// Allows only the signature algorithms that the TLS provider supports. AWS-LC also accepts SHA-1.
 fn check_signature_algorithm(certificate: &Certificate) -> Result<(), ChainError> {
-    let used = certificate.0.signature_algorithm();
-    let supported = provider::algorithms().all;
-    if supported.iter().any(|one| provider::is_encoding_of(&used, one.signature_alg_id())) {
+    // A hash function's NULL parameter is optional (RFC 4055, 2.1), and GnuTLS omits it in RSA-PSS.
+    let encoded = certificate.0.signature_algorithm();
+    let mut supported = provider::algorithms().all.iter().map(|one| one.signature_alg_id());
+    if let Some((_, used, _)) = read_der_value(&encoded)
+        && supported.any(|one| is_equal_except_for_nulls(used, &one))
+    {
         return Ok(());
     }
     Err(ChainError::UnsupportedSignature(certificate.to_string()))

@@ -29,7 +29,7 @@ pub(super) fn fits_key(
 
 /// Whether `der` encodes `identifier`, which rustls stores without its tag and length. All
 /// supported identifiers are short enough for a length of one byte.
-pub(super) fn is_encoding_of(der: &[u8], identifier: AlgorithmIdentifier) -> bool {
+fn is_encoding_of(der: &[u8], identifier: AlgorithmIdentifier) -> bool {
     matches!(der, [_tag, _length, contents @ ..] if contents == identifier.as_ref())
 }
 

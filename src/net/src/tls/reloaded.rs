@@ -30,6 +30,8 @@ pub struct Reloadable<T> {
 
 struct Current<T> {
     value: Arc<T>,
+    /// The number of successful reloads.
+    reloads: u64,
     /// Why the last reload failed, in which case `value` is from older files.
     error: Option<TlsError>,
 }
@@ -65,7 +67,7 @@ impl<T> Reloadable<T> {
     ) -> Result<Reloadable<T>, TlsError> {
         let last_stamps = Mutex::new(files.iter().map(stamp).collect());
         let value = Arc::new(read(flag, &files, &parse)?);
-        let current = Mutex::new(Current { value, error: None });
+        let current = Mutex::new(Current { value, reloads: 0, error: None });
         Ok(Reloadable { flag, files, parse: Box::new(parse), last_stamps, current })
     }
 
@@ -76,6 +78,11 @@ impl<T> Reloadable<T> {
     /// Returns the last successfully loaded value. Never blocks on disk I/O.
     pub fn current(&self) -> Arc<T> {
         self.lock().value.clone()
+    }
+
+    /// The number of successful reloads.
+    pub(crate) fn reloads(&self) -> u64 {
+        self.lock().reloads
     }
 
     /// Whether the last reload has failed, so that an older value is in use.
@@ -100,7 +107,8 @@ impl<T> Reloadable<T> {
         match read(self.flag, &self.files, &*self.parse) {
             Ok(value) => {
                 tracing::info!(files = self.flag, "reloaded a changed TLS file");
-                *self.lock() = Current { value: Arc::new(value), error: None };
+                let reloads = self.reloads() + 1;
+                *self.lock() = Current { value: Arc::new(value), reloads, error: None };
             }
             Err(error) => {
                 if has_changed {

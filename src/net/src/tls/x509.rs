@@ -11,6 +11,12 @@ use aws_lc_sys as ffi;
 use std::ffi::{CStr, c_int, c_long, c_ulong};
 use std::ptr::{NonNull, null_mut};
 
+#[cfg(test)]
+thread_local! {
+    /// The number of calls of [`X509::alternative_names`], which lets tests bound that work.
+    pub(super) static SAN_DECODINGS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 /// An object that AWS-LC allocated, and the function that frees it.
 struct Owned<T> {
     pointer: NonNull<T>,
@@ -244,6 +250,8 @@ impl X509 {
     /// `is_der` cannot recognize a SAN in segments, because its tag does not reveal that it is a
     /// string. Encoding the names again joins the segments, so the result differs.
     pub(super) fn alternative_names(&self) -> Option<Vec<GeneralName>> {
+        #[cfg(test)]
+        SAN_DECODINGS.set(SAN_DECODINGS.get() + 1);
         let Some(der) = self.extension(ffi::NID_subject_alt_name) else { return Some(Vec::new()) };
 
         // SAFETY: the functions belong to the same type, which is a stack of `GENERAL_NAME`.
