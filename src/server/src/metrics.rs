@@ -188,6 +188,8 @@ family! {
         set_aside_bytes: gauge("Bytes of old data set aside by repairs."),
         foreign_members: gauge("Members last seen with a different cluster ID."),
         misaddressed_members: gauge("Live members that can't be dialed at their peer URLs."),
+        feature_version: gauge("The cluster's feature version."),
+        rollback_remaining_seconds: gauge("Time left to roll back a completed upgrade, or 0."),
         /// By port: clients, members, probes.
         connections: gauges("Open connections, by port.", &["port"]),
         rejected_connections_total: counters(

@@ -226,6 +226,7 @@ impl Peer for PeerService {
 
         let process = process.map(|other| self.copy_detector.respond_to_probe(&other));
         let leader = self.status.view().leader;
+        let rollback_remaining = self.peers.rollback_remaining();
         let is_disk_full = self.snapshots.space.lacks_space();
         let is_state_untrusted = self.lifecycle.member_state() == MemberState::Recovering
             || self.lifecycle.is_quarantined()
@@ -252,6 +253,7 @@ impl Peer for PeerService {
             is_draining,
             process_id: 0,
             process,
+            rollback_remaining_ms: rollback_remaining.map(|time| time.as_millis() as u64),
         }))
     }
 

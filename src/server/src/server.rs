@@ -33,7 +33,7 @@
 //! | `membership/publish` | publishes this member's name and client URLs |
 //! | `membership/publish`, `catch_up` | detects when this member has caught up |
 //! | `membership/auto_promote` | with `--auto-promote`: promotes this learner, then exits |
-//! | `membership/versions` | on the leader: raises the cluster version |
+//! | `membership/versions` | raises the cluster version and the feature version |
 //! | `compaction/auto_compactor` | on the leader: requests compactions |
 //! | `service/space_alarm` | raises and disarms the NOSPACE alarm |
 //! | `space/driver` | monitors the disk, and drains clients while it is full |

@@ -154,6 +154,12 @@ impl Members {
         self.feature_version.max(1)
     }
 
+    /// Whether a feature version was ever recorded. A new cluster has none until all of its members
+    /// have reported theirs.
+    pub fn has_feature_version(&self) -> bool {
+        self.feature_version > 0
+    }
+
     /// Records that every member supports a feature version. The version never decreases, because
     /// the log may already contain operations that require it.
     pub fn raise_feature_version(&mut self, feature_version: u32) {

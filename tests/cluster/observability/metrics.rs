@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 const ALWAYS_ZERO: [&str; 1] = ["etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds"];
 
 /// These metrics need faults or features that this test does not use.
-const NOT_EXERCISED: [&str; 55] = [
+const NOT_EXERCISED: [&str; 56] = [
     "detcd_audit_lost_lines_total",
     "detcd_certificate_expiry_timestamp_seconds",
     "detcd_client_requests",
@@ -43,6 +43,7 @@ const NOT_EXERCISED: [&str; 55] = [
     "detcd_raft_violations_total",
     "detcd_rejected_connections_total",
     "detcd_repaired_values_total",
+    "detcd_rollback_remaining_seconds",
     "detcd_scrub_bytes_total",
     "detcd_scrub_corruptions_total",
     "detcd_set_aside_bytes",

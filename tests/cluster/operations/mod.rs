@@ -2,8 +2,10 @@
 //!
 //! - [`deployments`]: the command lines of kubeadm, k3s and others.
 //! - [`downgrade`]: a downgrade and its cancellation.
+//! - [`feature_version`]: the feature version of a new cluster.
 //! - [`startup_failures`]: startup errors.
 
 mod deployments;
 mod downgrade;
+mod feature_version;
 mod startup_failures;

@@ -15,6 +15,7 @@ mod clones;
 mod debugging;
 mod etcd_bugs;
 mod faults;
+mod feature_versions;
 mod guide;
 mod hung_disks;
 mod leader_transfer;

@@ -80,6 +80,7 @@ fn healthy_cluster_gets_only_security_advice() {
     let version = version.split_whitespace().last().expect("the last word is detcd's version");
     assert!(version.starts_with(concat!(env!("CARGO_PKG_VERSION"), "+")), "{version}");
     assert!(healthy.contains(&format!("Running detcd {version}.")), "{healthy}");
+    assert!(healthy.contains("\nFeature version "), "{healthy}");
 }
 
 #[test]

@@ -251,6 +251,9 @@ fn status(pages: &Pages) -> String {
         status[name] = format!("{id:x}").into();
     }
     status["version"] = pages.settings.version.into();
+    status["feature_version"] = pages.state.read().members.feature_version().into();
+    let rollback_remaining = pages.internals.peers.rollback_remaining();
+    status["rollback_remaining_seconds"] = rollback_remaining.map(|time| time.as_secs()).into();
     status["term"] = view.term.into();
     status["commit"] = view.commit.into();
     status["applied"] = view.applied.into();
@@ -341,6 +344,8 @@ fn observe(pages: &Pages) {
     let metrics = &pages.metrics;
     metrics.foreign_members.set(pages.internals.peers.foreign_count() as i64);
     metrics.misaddressed_members.set(pages.internals.peers.misaddressed_count() as i64);
+    let rollback_remaining = pages.internals.peers.rollback_remaining().unwrap_or_default();
+    metrics.rollback_remaining_seconds.set(rollback_remaining.as_secs() as i64);
     observe_state(pages);
 
     let oldest = pages.disk_monitor.as_ref().and_then(|monitor| monitor.oldest());
@@ -380,6 +385,7 @@ fn observe_state(pages: &Pages) {
     metrics.corrupt_data_files.set(i64::try_from(corrupt).unwrap_or(i64::MAX));
     metrics.mvcc_compact_revision.set(state.store.compact_revision());
     metrics.mvcc_keys_total.set(i64::try_from(state.store.key_count()).unwrap_or(i64::MAX));
+    metrics.feature_version.set(state.members.feature_version().into());
     metrics.auth_revision.set(i64::try_from(state.auth.revision()).unwrap_or(i64::MAX));
 
     metrics.known_peers.reset();

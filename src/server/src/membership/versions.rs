@@ -5,12 +5,14 @@
 //!
 //! In addition to the etcd version, the cluster has a feature version, which determines the detcd
 //! operations and formats that all members can read. A new cluster starts at its members' feature
-//! version (`publish`). After an upgrade it is raised automatically, following a delay during which
-//! members can still be rolled back.
+//! version, as soon as all of them are running. After an upgrade it is raised automatically,
+//! following a delay during which members can still be rolled back. Every member counts that delay
+//! down, and a restarted member resumes from its peers' count, so neither leader changes nor
+//! rolling restarts prolong it.
 
 use crate::consensus::RaftStatus;
 use crate::context::Context;
-use crate::lifecycle::Lifecycle;
+use crate::lifecycle::{Lifecycle, MemberState};
 use crate::service::{Caller, Proposer, Version};
 use crate::state::State;
 use crate::transport::streams::Peers;
@@ -21,7 +23,7 @@ use detcd_state::apply::request::Op;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the leader checks whether the cluster version must change.
+/// How often a member checks whether a version must change.
 const INTERVAL: Duration = Duration::from_secs(4);
 
 /// The cluster version that should be set: the target of a downgrade, or else the lowest version of
@@ -41,6 +43,18 @@ fn target_cluster_version(
     lowest.max(current)
 }
 
+/// The cluster's progress toward this member's feature version.
+enum Upgrade {
+    /// A member supports only an older version.
+    Incomplete,
+    /// A member has not reported its version.
+    Unknown,
+    /// All members support the version, but can still be rolled back.
+    Complete,
+    /// The cluster uses the version.
+    InUse,
+}
+
 /// The task that raises the cluster version and the feature version.
 pub(crate) struct VersionMonitor {
     pub(crate) context: Arc<Context>,
@@ -52,36 +66,71 @@ pub(crate) struct VersionMonitor {
 }
 
 impl VersionMonitor {
-    /// Updates the cluster version and feature version while this member is the leader. The feature
-    /// version is raised once all members have been upgraded for `rollback_time`. Runs until the
-    /// server stops.
+    /// Updates the cluster version and feature version. The leader raises the feature version once
+    /// all members have been upgraded for `rollback_time`. Runs until the server stops.
     pub(crate) async fn run(self, rollback_time: Duration) {
-        // When this leader first saw all members upgraded while the cluster was still at the old
-        // feature version.
-        let mut upgraded_since = None;
+        let is_first_start = self.is_first_start();
+        let mut has_seen_old_member = false;
         while self.lifecycle.stop_reason().is_none() {
             self.context.clock.sleep(INTERVAL).await;
+            if is_first_start {
+                self.set_initial_feature_version().await;
+            }
+
+            match self.upgrade() {
+                Upgrade::Complete if self.peers.rollback_remaining().is_none() => {
+                    // A peer that missed a rollback may still be counting from the upgrade before.
+                    let resumed = if has_seen_old_member { None } else { self.peer_count().await };
+                    let deadline = self.context.clock.now() + resumed.unwrap_or(rollback_time);
+                    self.peers.rollback_deadline.set(Some(deadline));
+                }
+                Upgrade::Complete => {}
+                Upgrade::Incomplete => {
+                    has_seen_old_member = true;
+                    self.peers.rollback_deadline.set(None);
+                }
+                Upgrade::InUse | Upgrade::Unknown => self.peers.rollback_deadline.set(None),
+            }
+
             if !self.status.view().is_leader {
-                upgraded_since = None;
                 continue;
             }
-
-            let now = self.context.clock.now();
-            if !self.is_upgraded() {
-                upgraded_since = None;
-            } else if upgraded_since.is_none() {
-                upgraded_since = Some(now);
+            if self.peers.rollback_remaining() == Some(Duration::ZERO) {
+                self.raise_feature_version(self.context.settings.feature_version).await;
             }
-            if upgraded_since.is_some_and(|since| now - since >= rollback_time) {
-                // On failure, the next periodic check retries the proposal.
-                let _again = self
-                    .proposer
-                    .await_feature_version(self.context.settings.feature_version)
-                    .await;
-            }
-
             self.update_cluster_version().await;
         }
+    }
+
+    /// Whether this member has never published its name. Call this only at startup.
+    fn is_first_start(&self) -> bool {
+        let state = self.state.read();
+        state.members.get(self.context.settings.member_id).is_none_or(|me| me.name.is_empty())
+    }
+
+    /// Sets the feature version of a new cluster in which a member was missing at the first
+    /// election, when `publish` would have set it. Only a member that is running for the first time
+    /// may do so, because a restarted one may have been upgraded.
+    async fn set_initial_feature_version(&self) {
+        // A joining member may not have applied the feature version yet.
+        let is_caught_up = self.lifecycle.member_state() == MemberState::Serving;
+        if is_caught_up && !self.state.read().members.has_feature_version() {
+            let supported = self.proposer.feature_versions.supported_by_all().await;
+            self.raise_feature_version(supported).await;
+        }
+    }
+
+    async fn raise_feature_version(&self, feature_version: u32) {
+        // On failure, the next periodic check retries the proposal.
+        if self.proposer.await_feature_version(feature_version).await.is_ok() {
+            self.peers.rollback_deadline.set(None);
+        }
+    }
+
+    /// The longest time left to roll back that a peer reports.
+    async fn peer_count(&self) -> Option<Duration> {
+        let infos = self.peers.refresh_infos(self.context.settings.election_timeout).await;
+        infos.iter().filter_map(|info| info.rollback_remaining_ms).max().map(Duration::from_millis)
     }
 
     /// Proposes a new cluster version, if the members' versions or a downgrade call for one.
@@ -113,20 +162,24 @@ impl VersionMonitor {
         Version::parse(&self.peers.last_info(id)?.version)
     }
 
-    /// Whether every member supports this member's feature version but the cluster does not use it
-    /// yet.
-    fn is_upgraded(&self) -> bool {
+    /// Compares this member's feature version with the cluster's, and with those that the peers
+    /// last reported.
+    fn upgrade(&self) -> Upgrade {
         let state = self.state.read();
         let own_version = self.context.settings.feature_version;
         if state.members.feature_version() >= own_version {
-            return false;
+            return Upgrade::InUse;
         }
 
-        let mut others =
-            state.members.iter().filter(|member| member.id != self.context.settings.member_id);
-        others.all(|member| {
-            self.peers.last_info(member.id).is_some_and(|info| info.feature_version >= own_version)
-        })
+        let mut upgrade = Upgrade::Complete;
+        for member in state.members.iter() {
+            match self.peers.last_info(member.id) {
+                Some(info) if info.feature_version < own_version => return Upgrade::Incomplete,
+                None if member.id != self.context.settings.member_id => upgrade = Upgrade::Unknown,
+                Some(_) | None => {}
+            }
+        }
+        upgrade
     }
 }
 

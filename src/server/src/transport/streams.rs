@@ -5,6 +5,7 @@ use super::link::Link;
 use super::peer::{Peer, PeerHandles, StreamKind};
 use super::transfers::Transfers;
 use detcd_env::locks::{Mutex, MutexGuard};
+use detcd_env::{MonotonicTime, Signal};
 use detcd_proto::Channel;
 use detcd_proto::raftpb::peer_client::PeerClient;
 use detcd_proto::raftpb::{
@@ -48,6 +49,8 @@ pub struct Peers {
     peers: Mutex<BTreeMap<NodeId, LinkedPeer>>,
     /// The last response of each member to the `prober`.
     probed: Mutex<BTreeMap<NodeId, InfoResponse>>,
+    /// When the cluster may raise its feature version, if all members support a higher one.
+    pub(crate) rollback_deadline: Signal<Option<MonotonicTime>>,
     /// Checkpoints that are being sent to other members.
     pub(crate) transfers: Transfers,
 }
@@ -58,6 +61,7 @@ impl Peers {
             handles: Arc::new(handles),
             peers: Mutex::default(),
             probed: Mutex::default(),
+            rollback_deadline: Signal::default(),
             transfers: Transfers::default(),
         }
     }
@@ -290,6 +294,13 @@ impl Peers {
     /// A peer's last response to the `prober`, which includes its version.
     pub(crate) fn last_info(&self, id: NodeId) -> Option<InfoResponse> {
         self.probed.lock().get(&id).cloned()
+    }
+
+    /// The time left to roll back an upgrade, or `None` unless all members support a feature
+    /// version that the cluster does not use yet (`membership/versions.rs`).
+    pub fn rollback_remaining(&self) -> Option<Duration> {
+        let now = self.handles.context.clock.now();
+        Some(self.rollback_deadline.get()?.max(now) - now)
     }
 
     pub(super) fn record_info(&self, info: InfoResponse) {

@@ -17,12 +17,14 @@ use crate::detcdctl::failure::{BAD_CONNECTION, ERROR, Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::quoting::printable;
 use crate::detcdctl::output::{Format, json};
+use crate::detcdctl::probe::metrics::Metrics;
 use crate::detcdctl::probe::recordings::ClientPorts;
 use crate::detcdctl::probe::{Probe, probe_cluster};
 use clap::Args;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::AuthStatusRequest;
 use detcd_timeline::diagnosis::Diagnosis;
+use detcd_timeline::{Micros, format_duration};
 use futures::future::join;
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
@@ -186,6 +188,24 @@ fn headline(probes: &[Probe]) -> String {
     format!("{responding} of {} {noun} responding.", counted.len())
 }
 
+/// Describes the cluster's feature version and, after an upgrade, the time left to roll back.
+/// Returns `None` if no member reports a feature version, as with etcd.
+fn feature_version(metrics: &[&Metrics]) -> Option<String> {
+    // A lagging member may not have applied the latest version.
+    let version_of = |member: &Metrics| member.value("detcd_feature_version");
+    let version = metrics.iter().filter_map(|member| version_of(member)).reduce(f64::max)?;
+
+    let current = metrics.iter().filter(|member| version_of(member) == Some(version));
+    let remaining = current.map(|member| member.value_or_zero("detcd_rollback_remaining_seconds"));
+    Some(match remaining.filter(|seconds| *seconds > 0.0).reduce(f64::min) {
+        Some(seconds) => format!(
+            "Feature version {version}. Time left to roll back the upgrade: {}.",
+            format_duration((seconds * 1e6) as Micros)
+        ),
+        None => format!("Feature version {version}."),
+    })
+}
+
 fn print(probes: &[Probe], findings: &[Finding]) {
     println!("{}", headline(probes));
 
@@ -193,6 +213,10 @@ fn print(probes: &[Probe], findings: &[Finding]) {
         probes.iter().filter_map(|probe| probe.version.as_deref()).collect();
     if !versions.is_empty() {
         println!("Running detcd {}.", Vec::from_iter(versions).join(" and "));
+    }
+    let metrics: Vec<&Metrics> = probes.iter().filter_map(|probe| probe.metrics.as_ref()).collect();
+    if let Some(line) = feature_version(&metrics) {
+        println!("{line}");
     }
 
     if findings.is_empty() {
@@ -218,6 +242,22 @@ fn to_text(finding: &Finding) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn feature_version_is_shown_with_the_time_left_to_roll_back() {
+        let counting =
+            Metrics::parse("detcd_feature_version 7\ndetcd_rollback_remaining_seconds 7260");
+        let restarted =
+            Metrics::parse("detcd_feature_version 7\ndetcd_rollback_remaining_seconds 0");
+        let raised = Metrics::parse("detcd_feature_version 8");
+
+        assert_eq!(
+            feature_version(&[&restarted, &counting]).unwrap(),
+            "Feature version 7. Time left to roll back the upgrade: 2 h 1 min."
+        );
+        assert_eq!(feature_version(&[&counting, &raised]).unwrap(), "Feature version 8.");
+        assert_eq!(feature_version(&[&Metrics::parse("")]), None);
+    }
 
     #[test]
     fn control_characters_in_findings_are_replaced() {
