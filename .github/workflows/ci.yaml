@@ -86,7 +86,7 @@ jobs:
       - run: >-
           apt-get update && apt-get install -y
           btrfs-progs buildah chromium debootstrap default-jdk-headless e2fsprogs iproute2 kmod maven
-          musl-tools nbdkit npm python3-venv qemu-system-x86 qemu-user strace systemd valgrind xfsprogs
+          musl-tools nbdkit nftables npm python3-venv qemu-system-x86 qemu-user strace systemd valgrind xfsprogs
       - if: matrix.stage == 'other-machines'
         run: apt-get install -y gcc-aarch64-linux-gnu libc6-dev-arm64-cross
       - run: cargo xtask nightly --no-skips ${{ matrix.stage }}

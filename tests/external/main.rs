@@ -7,7 +7,7 @@
 //! | `command_line` | the flags, variables and files of the server and of its tools |
 //! | `deployments` | the workflows of Bitnami's chart, kubespray and Talos |
 //! | `differential` | the responses to random requests, compared with those of etcd |
-//! | `faults` | disk corruption, network partitions and degraded members |
+//! | `faults` | disk corruption, network partitions, firewalls and degraded members |
 //! | `fuzzed` | requests with extreme values in every field |
 //! | `http2` | third-party HTTP/2 implementations |
 //! | `manual` | the manual's commands and screenshots |
@@ -46,15 +46,18 @@ mod vm;
 
 use anyhow::Result;
 use command_line::cases;
-use faults::{gray_failure, partitions};
+use faults::{firewall, gray_failure, partitions};
 use libtest_mimic::{Arguments, Failed, Trial};
 use manual::{pages, runbooks};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // Two tests re-execute this binary in new namespaces.
+    // Some tests re-execute this binary in new namespaces.
     if let Ok(name) = std::env::var(partitions::INSIDE) {
         return partitions::run_inside(&name);
+    }
+    if let Ok(name) = std::env::var(firewall::INSIDE) {
+        return firewall::run_inside(&name);
     }
     if let Ok(case) = std::env::var(gray_failure::INSIDE) {
         return gray_failure::run_inside(&case);
@@ -132,6 +135,9 @@ fn listed_trials() -> Vec<Trial> {
     }
     for name in partitions::names() {
         trials.push(trial(&format!("partitions::{name}"), || partitions::run(name)));
+    }
+    for name in firewall::NAMES {
+        trials.push(trial_without_tools(&format!("firewall::{name}"), || firewall::run(name)));
     }
     trials
 }

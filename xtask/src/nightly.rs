@@ -159,13 +159,14 @@ fn simulator(sh: &Shell) -> Result {
 
 /// Tests real processes with corrupt files, full disks, partitions and a degraded member.
 fn faults(sh: &Shell) -> Result {
-    require_binaries(&["mkfs.ext4", "mkfs.xfs", "mkfs.btrfs", "debugfs", "strace"]);
+    require_binaries(&["mkfs.ext4", "mkfs.xfs", "mkfs.btrfs", "debugfs", "strace", "nft"]);
     require(cmd!(sh, "losetup --find"));
     tools::require_network_namespaces(sh);
 
     external(sh, "disk_faults").run()?;
     ignored(sh, "file_systems::").args(["--test-threads=1", "--nocapture"]).run()?;
     partitions(sh)?;
+    external(sh, "firewall::").run()?;
 
     // Use an optimized build, like etcd's. On a busy machine, a debug build would skew the results.
     use_release_and_new_etcd(sh)?;

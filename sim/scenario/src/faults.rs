@@ -79,6 +79,17 @@ impl Cluster {
         self.begin(Fault::CutLinks { shape: Shape::Directed, links: vec![(from, to)], for_ms: 0 })
     }
 
+    /// Drops the connections that a member tries to open, as a stateful firewall does. Existing and
+    /// inbound connections keep working. Unlike other faults, this one ends when the returned guard
+    /// is dropped, and the checkers tolerate no failure because of it.
+    #[track_caller]
+    #[must_use = "dropping the guard ends the fault"]
+    pub fn block_dialing(&self, member: Member) -> impl Drop + use<> {
+        self.check_member(member);
+        self.note(format_args!("m{member} can open no connections"));
+        self.sim.block_dialing(member)
+    }
+
     /// Sets the one-way latency between a member and all the others.
     #[track_caller]
     pub fn delay(&self, member: Member, latency: Duration) -> ActiveFault {

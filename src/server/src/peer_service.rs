@@ -2,7 +2,6 @@
 
 use crate::audit::subject;
 use crate::audit::{Audit, Origin};
-use crate::checkpoints::snapshots::Outgoing;
 use crate::checkpoints::snapshots::Snapshots;
 use crate::consensus::RaftStatus;
 use crate::context::Context;
@@ -300,17 +299,25 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
         let request = request.into_inner();
         let to = self.check_member(request.header.clone())?.from;
-        self.snapshots.await_checkpoint(request.index_min).await?;
-        let outgoing = Outgoing::open(&self.snapshots, to, &request).await?;
-        let pieces = futures::stream::unfold(outgoing, |mut outgoing| async {
-            let piece = outgoing.next_chunk().await?;
-            Some((piece, outgoing))
-        });
+        let pieces = self.snapshots.open(to, &request).await?;
 
         // The receiver may be removed during the transfer.
         let state = self.state.clone();
         let pieces = pieces.map(move |piece| check_not_removed(&state, to).and(piece));
         Ok(Response::new(Box::pin(pieces)))
+    }
+
+    type PushSnapshotStream = BoxStream<'static, Result<pb::FetchSnapshotRequest, Status>>;
+
+    /// Receives a checkpoint from a leader that this member can't dial, if it is waiting for one.
+    async fn push_snapshot(
+        &self,
+        request: Request<Streaming<pb::PushedChunk>>,
+    ) -> Result<Response<Self::PushSnapshotStream>, Status> {
+        let mut pushed = request.into_inner();
+        let header = pushed.message().await?.and_then(|first| first.header);
+        let from = self.check_member(header)?.from;
+        Ok(Response::new(self.peers.pushes.accept(from, pushed).map(Ok).boxed()))
     }
 
     /// Returns values to a member whose own copies are corrupt.

@@ -28,6 +28,7 @@
 //! | `service/backup` | one per backup in progress |
 //! | `checkpoints/checkpoint_dir` | takes, installs and rewrites checkpoints, and reclaims space |
 //! | `checkpoints/hint_writer` | writes the hint files that describe on-disk values at startup |
+//! | `checkpoints/pusher` | on the leader: sends snapshots to followers that can't dial it |
 //! | `integrity/repair` | fetches corrupt values from other members |
 //! | `integrity/scrub` | periodically reads all data files to detect corruption |
 //! | `membership/publish` | publishes this member's name and client URLs |
@@ -45,8 +46,8 @@
 //! | `scaling` in the daemon | with `--statefulset`: removes members after a scale-down |
 //! | `directories` in the daemon | detects files and directories that were removed or replaced |
 //!
-//! There are also short-lived tasks that write the key for a Lock or Campaign request, or free the
-//! memory of a very large change.
+//! There are also short-lived tasks that write the key for a Lock or Campaign request, free the
+//! memory of a very large change, or push one snapshot.
 //!
 //! # Threads
 //!

@@ -156,10 +156,9 @@ async fn check_missed_leader_url_change(changes_initial_flags: bool) {
     wait_for_log_lines(&cluster, 2, &["snapshot installed"]);
 }
 
-/// The URL update is in the Raft log, but the member cannot receive log entries until it has
-/// installed a snapshot.
+/// The member cannot dial the leader, so the leader opens the transfer.
 #[tokio::test]
-async fn member_awaiting_a_snapshot_learns_the_new_leader_url() {
+async fn member_receives_a_snapshot_from_a_leader_at_an_unknown_url() {
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1"];
     let mut cluster = Cluster::start(&binary(), 3, &flags).unwrap();
     let urls = cluster.endpoints();
@@ -173,8 +172,6 @@ async fn member_awaiting_a_snapshot_learns_the_new_leader_url() {
     }
 
     cluster.spawn(2).unwrap();
-    wait_for_log_lines(&cluster, 2, &["snapshot transfer interrupted"]);
-    update_peer_url(&cluster, 0, &new_url).await;
     wait_for_log_lines(&cluster, 2, &["snapshot installed"]);
 }
 

@@ -162,3 +162,20 @@ fn single_member_rewrites_deleted_files_from_open_handles() {
         assert_keys(&client, KEYS).await;
     });
 }
+
+#[test]
+fn values_are_repaired_over_an_existing_connection() {
+    let scenario = Scenario::new().flag("resident-bytes", 0).flag("scrub-bytes-per-second", 0);
+    scenario.run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        let client = cluster.client(1);
+        put_keys(&client, KEYS).await;
+        client.defragment().await.unwrap();
+
+        let _firewall = cluster.block_dialing(1);
+        corrupt_all(&cluster, 1, ".run");
+
+        assert_keys(&client, KEYS).await;
+        assert!(client.metric("detcd_repaired_values_total").await.unwrap() > 0.0);
+    });
+}

@@ -16,6 +16,7 @@ mod debugging;
 mod etcd_bugs;
 mod faults;
 mod feature_versions;
+mod firewalls;
 mod guide;
 mod hung_disks;
 mod leader_transfer;

@@ -358,6 +358,25 @@ impl Peer for ResettablePeer {
         }
     }
 
+    type PushSnapshotStream = BoxStream<'static, Result<pb::FetchSnapshotRequest, Status>>;
+
+    async fn push_snapshot(
+        &self,
+        request: Request<Streaming<pb::PushedChunk>>,
+    ) -> RpcResult<Self::PushSnapshotStream> {
+        // The transfer fails if the member's connections are reset while it runs.
+        let event_log = self.event_log.clone();
+        let member = self.member;
+        let resets_before = event_log.resets(member);
+        let unless_reset = move |chunk| {
+            if event_log.resets(member) == resets_before { chunk } else { Err(reset()) }
+        };
+
+        let request =
+            request.map(|chunks| Streaming::from_stream(chunks.map(unless_reset).boxed()));
+        self.serve(self.service.push_snapshot(request)).await
+    }
+
     async fn state_hash(
         &self,
         request: Request<pb::StateHashRequest>,

@@ -49,6 +49,8 @@ struct Sockets {
     connections: Vec<(IpAddr, Weak<Mutex<Connection>>)>,
     redirects: BTreeMap<SocketAddr, SocketAddr>,
     failing_accepts: Vec<IpAddr>,
+    /// The machines whose connection attempts are dropped.
+    blocked_dialers: Vec<NodeId>,
     /// Outbound peer bandwidth limit per member.
     bytes_per_second: Option<u64>,
     /// The time at which each machine's link will finish sending its queued packets.
@@ -153,6 +155,7 @@ pub fn begin(seed: u64, wire: Option<Wire>) {
         connections: Vec::new(),
         redirects: BTreeMap::new(),
         failing_accepts: Vec::new(),
+        blocked_dialers: Vec::new(),
         bytes_per_second: None,
         link_free_at: BTreeMap::new(),
         impaired: Vec::new(),
@@ -212,6 +215,15 @@ pub fn fail_accepts(server: IpAddr) -> Undo {
     with_sockets(|sockets| sockets.failing_accepts.push(server));
     Undo(Box::new(move || {
         with_sockets(|sockets| sockets.failing_accepts.retain(|ip| *ip != server))
+    }))
+}
+
+/// Drops a machine's connection attempts, as a stateful firewall does. Its existing connections
+/// and those that other machines open to it keep working.
+pub fn block_dialing(node: NodeId) -> Undo {
+    with_sockets(|sockets| sockets.blocked_dialers.push(node));
+    Undo(Box::new(move || {
+        with_sockets(|sockets| sockets.blocked_dialers.retain(|blocked| *blocked != node))
     }))
 }
 
@@ -346,6 +358,10 @@ impl SimSocket {
     /// Connects from the current node, without a timeout. Fails with `ConnectionRefused` if there
     /// is no listener.
     pub(crate) async fn connect(address: SocketAddr) -> io::Result<SimSocket> {
+        while with_sockets(|sockets| sockets.blocked_dialers.contains(&madsim::plugin::node())) {
+            timer::sleep(SYN_PAUSE).await;
+        }
+
         loop {
             let to =
                 with_sockets(|sockets| sockets.redirects.get(&address).copied().unwrap_or(address));

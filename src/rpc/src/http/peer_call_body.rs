@@ -22,8 +22,8 @@ use tonic::codegen::StdError;
 const FIRST_BYTES_MAX: usize = 64 << 10;
 /// The first message's field limit. Members request up to 1,024 values or 2,000 lease renewals.
 const FIRST_FIELDS_MAX: FieldCount = FieldCount { elements: 2048, values: 8192 };
-/// The only peer RPC with more than one request message.
-const STREAM_PATH: &str = "/detcd.raft.Peer/Messages";
+/// The peer RPCs with more than one request message.
+const STREAM_PATHS: [&str; 2] = ["/detcd.raft.Peer/Messages", "/detcd.raft.Peer/PushSnapshot"];
 
 /// The request body of a peer RPC.
 pub(crate) struct PeerCallBody {
@@ -45,7 +45,7 @@ impl PeerCallBody {
     /// Applies the limits to a request's body.
     pub(crate) fn wrap(request: Request<Body>, permit: Permit) -> Request<Body> {
         let path = request.uri().path();
-        let is_stream = path == STREAM_PATH;
+        let is_stream = STREAM_PATHS.contains(&path);
         let first = First { received: Vec::new(), layout: Layout::of_request(path), permit };
         request.map(|body| Body::new(PeerCallBody { body, first: Some(first), is_stream }))
     }

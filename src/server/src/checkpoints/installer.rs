@@ -24,6 +24,7 @@ use crate::lifecycle::StopReason;
 use crate::metrics::hex;
 use crate::settings::KeyMemoryExceeded;
 use crate::transport::peer::Peer;
+use crate::transport::pushes::Chunks;
 use bytes::{Buf, Bytes, BytesMut};
 use detcd_env::recorder;
 use detcd_env::recorder::Transfer as Step;
@@ -34,6 +35,7 @@ use detcd_state::mvcc::{Restored, Revision};
 use detcd_storage::data_file::{DataFile, DataFileMeta};
 use detcd_storage::manifest::Manifest;
 use detcd_storage::{DataFileReceiver, StorageError};
+use futures::StreamExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -41,8 +43,8 @@ use tokio::sync::oneshot;
 /// The maximum number of consecutive transfer attempts without progress. The member then waits for
 /// the leader's next snapshot offer.
 const ATTEMPTS_MAX: u32 = 20;
-/// The limit before any data has arrived, and for senders other than the leader. A better sender
-/// may be available, and no entries are applied during a rebuild.
+/// The limit before any data has arrived, when giving up loses nothing, and for a rebuild, during
+/// which no entries are applied.
 const QUICK_ATTEMPTS_MAX: u32 = 3;
 /// The largest valid manifest. A manifest takes a few kilobytes plus the leases.
 const MANIFEST_BYTES_MAX: u64 = 1 << 30;
@@ -105,7 +107,7 @@ pub(crate) async fn install(
     // retains the log after its snapshot, so fetching from a former one would require a second
     // transfer.
     let SnapshotOffer { from, index, .. } = offer;
-    let source = Source { from, index, index_min: 0, offered_by: Some(from) };
+    let source = Source { from, index, index_min: 0, is_offered: true };
     if source.is_replaced(owner) {
         return Ok(());
     }
@@ -165,7 +167,7 @@ pub(crate) async fn rebuild(
     let _stopping = handles.inbox.send(Event::HoldApply { reply }).await;
     let Ok(Some(index_min)) = held.await else { return Ok(()) };
 
-    let source = Source { from: request.from, index: index_min, index_min, offered_by: None };
+    let source = Source { from: request.from, index: index_min, index_min, is_offered: false };
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Begun));
     let done = rebuild_from(owner, source).await;
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Ended));
@@ -209,38 +211,40 @@ struct Source {
     index: Index,
     /// The checkpoint must include at least this entry.
     index_min: Index,
-    /// The leader that offered the snapshot, or `None` for a rebuild. A leader change aborts a
-    /// stalled transfer. An active transfer continues, because frequent elections could otherwise
-    /// keep it from ever finishing.
-    offered_by: Option<NodeId>,
+    /// Whether `from` offered the snapshot as the leader. Otherwise this is a rebuild. A leader
+    /// change aborts a stalled transfer of an offered snapshot. An active transfer continues,
+    /// because frequent elections could otherwise keep it from ever finishing.
+    is_offered: bool,
 }
 
 impl Source {
-    fn is_leader(self) -> bool {
-        self.offered_by == Some(self.from)
-    }
-
     /// Whether another member has become leader. The new leader will offer its own snapshot, and
     /// may need this member for a quorum.
     fn is_replaced(self, owner: &Checkpointer) -> bool {
         let leader = owner.handles.status.view().leader;
-        leader != 0 && self.offered_by.is_some_and(|offered_by| offered_by != leader)
+        leader != 0 && self.is_offered && leader != self.from
     }
 
-    /// Finds a peer to use in place of a leader that sends nothing, for example because a firewall
-    /// blocks new connections to it. Any peer's checkpoint will do, because it holds only committed
-    /// entries. Returns `None` if the offer is obsolete, or no peer has applied its index.
-    async fn fallback(self, owner: &Checkpointer) -> Option<Source> {
-        let handles = &owner.handles;
-        let is_obsolete = self.is_replaced(owner) || handles.status.view().applied >= self.index;
-        if !self.is_leader() || is_obsolete || handles.lifecycle.stop_reason().is_some() {
-            return None;
-        }
-
-        let infos = handles.peers.refresh_infos(handles.context.settings.election_timeout).await;
-        let mut others = infos.iter().filter(|info| info.member_id != self.from);
-        let peer = others.find(|info| info.applied >= self.index)?;
-        Some(Source { from: peer.member_id, index_min: self.index, ..self })
+    /// Sends the request for a transfer. While this member has no connection to the leader, it
+    /// waits for the leader to open the transfer with its next offer.
+    async fn request(
+        self,
+        owner: &Checkpointer,
+        sender: &Peer,
+        request: FetchSnapshotRequest,
+    ) -> Result<Chunks, FetchError> {
+        let mut client = if self.is_offered {
+            let pushed = owner.handles.peers.pushes.receive(self.from, request.clone());
+            tokio::select! {
+                biased;
+                client = sender.connected() => client,
+                chunks = pushed => return Ok(chunks),
+            }
+        } else {
+            let client = sender.transfer_client();
+            client.ok_or_else(|| FetchError::Transfer("no address".to_string()))?
+        };
+        Ok(client.fetch_snapshot(request).await?.into_inner().boxed())
     }
 
     /// Completes when the sender has been silent for `work_time` plus the timeout of transfers. It
@@ -264,13 +268,7 @@ impl Source {
 /// verification of the received state fails.
 async fn receive(owner: &Checkpointer, source: Source) -> Result<Option<Received>, StorageError> {
     let mut transfer = Transfer::default();
-    let mut is_complete = download(owner, source, &mut transfer).await?;
-    if transfer.received == 0
-        && let Some(fallback) = source.fallback(owner).await
-    {
-        is_complete = download(owner, fallback, &mut transfer).await?;
-    }
-    if !is_complete {
+    if !download(owner, source, &mut transfer).await? {
         return Ok(None);
     }
 
@@ -288,7 +286,7 @@ struct Received {
     sender_term: Term,
 }
 
-/// Fetches a checkpoint from one sender, with retries. Returns false after too many attempts
+/// Fetches a checkpoint, with retries. Returns false after too many attempts
 /// without progress, or if the leader has changed (see `Source`). A state that does not
 /// fit in memory stops the member.
 async fn download(
@@ -296,8 +294,7 @@ async fn download(
     source: Source,
     transfer: &mut Transfer,
 ) -> Result<bool, StorageError> {
-    let attempts_after_progress =
-        if source.is_leader() { ATTEMPTS_MAX } else { QUICK_ATTEMPTS_MAX };
+    let attempts_after_progress = if source.is_offered { ATTEMPTS_MAX } else { QUICK_ATTEMPTS_MAX };
     let handles = owner.handles.clone();
     let metrics = &handles.context.metrics;
     let sender_id = hex(source.from);
@@ -479,8 +476,6 @@ async fn fetch(
     let sender = owner.handles.peers.get(source.from);
     let sender =
         sender.ok_or_else(|| FetchError::Transfer("sender is not a member".to_string()))?;
-    let client = sender.transfer_client();
-    let mut client = client.ok_or_else(|| FetchError::Transfer("no address".to_string()))?;
 
     // A transfer can be resumed once its manifest is known.
     let resumed_index = transfer.manifest.as_ref().map(|manifest| manifest.applied_index);
@@ -494,15 +489,14 @@ async fn fetch(
 
     // The sender first takes a new checkpoint, if none reaches the required index.
     let checkpoint_time = owner.handles.context.settings.request_timeout();
-    let opened = tokio::select! {
+    let mut chunks = tokio::select! {
         biased;
-        opened = client.fetch_snapshot(request) => opened?,
+        opened = source.request(owner, &sender, request) => opened?,
         () = source.sender_timeout(owner, &sender, checkpoint_time) => {
             return Err(FetchError::Transfer("sender did not respond".to_string()));
         }
     };
 
-    let mut stream = opened.into_inner();
     loop {
         let timeout = source.sender_timeout(
             owner,
@@ -511,7 +505,7 @@ async fn fetch(
         );
         let piece = tokio::select! {
             biased;
-            piece = stream.message() => piece?,
+            piece = chunks.next() => piece.transpose()?,
             () = timeout => return Err(FetchError::Transfer("sender timed out".to_string())),
         };
         let Some(SnapshotChunk { offset, data, crc32c, term, .. }) = piece else {

@@ -5,6 +5,7 @@ pub(crate) mod checkpoint_dir;
 pub(crate) mod checkpointer;
 pub(crate) mod hint_writer;
 pub(crate) mod installer;
+pub(crate) mod pusher;
 mod reclaim;
 mod reclaim_policy;
 mod replace;

@@ -12,6 +12,7 @@ use crate::lifecycle::Lifecycle;
 use crate::metrics::hex;
 use crate::pacing::{CheckpointSchedule, Pause, Throttle, Throttler};
 use crate::space::Space;
+use crate::transport::pushes::Chunks;
 use crate::transport::streams::Peers;
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_env::{Disk, MonotonicTime};
@@ -39,13 +40,30 @@ pub(crate) struct Snapshots {
 }
 
 impl Snapshots {
+    /// Starts or resumes the transfer that a member has requested.
+    ///
+    /// # Errors
+    /// See `await_checkpoint` and `Outgoing::open`.
+    pub(crate) async fn open(
+        self: &Arc<Snapshots>,
+        to: NodeId,
+        request: &FetchSnapshotRequest,
+    ) -> Result<Chunks, Status> {
+        self.await_checkpoint(request.index_min).await?;
+        let outgoing = Outgoing::open(self, to, request).await?;
+        Ok(Box::pin(futures::stream::unfold(outgoing, |mut outgoing| async {
+            let chunk = outgoing.next_chunk().await?;
+            Some((chunk, outgoing))
+        })))
+    }
+
     /// Waits for a checkpoint that includes the entry `index`; one is taken if necessary.
     ///
     /// # Errors
     /// Fails if this member's state is known to be corrupt, or has not reached `index` within the
     /// request timeout. The timeout is shorter if the disk is full.
     #[allow(clippy::result_large_err, reason = "the transport requires a Status")]
-    pub(crate) async fn await_checkpoint(&self, index: Index) -> Result<(), Status> {
+    async fn await_checkpoint(&self, index: Index) -> Result<(), Status> {
         if self.lifecycle.is_quarantined() {
             return Err(Status::unavailable("this member's state is corrupt"));
         }
@@ -109,7 +127,7 @@ impl Snapshots {
 }
 
 /// The transfer of a checkpoint to one member.
-pub(crate) struct Outgoing {
+struct Outgoing {
     source: Arc<Snapshots>,
     to: NodeId,
     /// The number of this stream in `Transfers`, which holds the checkpoint. The stream itself must
@@ -132,7 +150,7 @@ impl Outgoing {
     /// # Errors
     /// `NotFound` before the first checkpoint, `DataLoss` when all checkpoints are corrupt,
     /// `Internal` when they can't be read.
-    pub(crate) async fn open(
+    async fn open(
         source: &Arc<Snapshots>,
         to: NodeId,
         request: &FetchSnapshotRequest,
@@ -180,7 +198,7 @@ impl Outgoing {
     }
 
     /// The next chunk; `None` at the end.
-    pub(crate) async fn next_chunk(&mut self) -> Option<Result<SnapshotChunk, Status>> {
+    async fn next_chunk(&mut self) -> Option<Result<SnapshotChunk, Status>> {
         if self.ended {
             return None;
         }

@@ -1,8 +1,8 @@
 //! The task that keeps messages flowing between this member and one peer.
 //!
-//! Each member opens two connections to each peer. The **bulk lane** carries entries, and the
-//! **control lane** carries heartbeats, votes and short RPCs, so a megabyte on a slow link does not
-//! delay heartbeats. If either connection fails, both are replaced.
+//! Each member opens two connections to each peer. The **bulk lane** carries entries and snapshots,
+//! and the **control lane** carries heartbeats, votes and short RPCs, so a megabyte on a slow link
+//! does not delay heartbeats. If either connection fails, both are replaced.
 //!
 //! The connections carry two kinds of long-lived RPCs:
 //!
@@ -19,7 +19,7 @@
 
 use super::incoming::{Incoming, RECONNECT};
 use super::outbox::{Batches, OpenStream};
-use super::peer::{Peer, Pull, StreamKind};
+use super::peer::{Lanes, Peer, Pull, StreamKind};
 use super::peer_log::CLUSTER_ID_MISMATCH;
 use super::peer_routes::{Candidates, Cause, Connection, SearchResult};
 use super::timeout::AdaptiveTimeout;
@@ -187,8 +187,9 @@ impl Link {
     async fn use_connection(&self, connection: Connection) -> Option<Connection> {
         let Connection { route, client, .. } = connection;
         let opened = self.clock.now();
-        self.peer.connection.set(Some(client.clone()));
-        let bulk_client = self.peer.transfer_client()?;
+        let bulk_client = self.peer.dial_bulk()?;
+        let lanes = Lanes { control: client.clone(), bulk: bulk_client.clone() };
+        self.peer.connection.set(Some(lanes));
 
         let (control, control_batches) = self.peer.outbox.open(Lane::Control);
         let (bulk, bulk_batches) = self.peer.outbox.open(Lane::Bulk);
@@ -245,24 +246,11 @@ impl Link {
     ) {
         loop {
             let next_at = self.clock.now() + self.retry_pause;
-            let ended = tokio::select! {
-                biased;
-                () = self.own_urls_changed() => Ok(()),
-                ended = self.pull(&mut control, &mut bulk) => ended,
-            };
-
+            let ended = self.pull(&mut control, &mut bulk).await;
             match ended.map_err(|status| status.code()) {
                 Err(RECONNECT) => return,
                 Ok(()) | Err(_) => self.clock.sleep_until(next_at).await,
             }
-        }
-    }
-
-    /// Completes when the URLs that this member currently advertises in a pull become outdated.
-    async fn own_urls_changed(&self) {
-        let advertised_urls = self.peer.pull_header().peer_urls;
-        while self.peer.pull_header().peer_urls == advertised_urls {
-            self.peer.own_url_added.notified().await;
         }
     }
 

@@ -14,6 +14,7 @@ pub(crate) mod peer;
 pub(crate) mod peer_log;
 pub(crate) mod peer_routes;
 pub(crate) mod prober;
+pub(crate) mod pushes;
 mod round_trip;
 pub(crate) mod streams;
 pub(crate) mod timeout;

@@ -54,6 +54,13 @@ pub(super) struct Pull {
     pub(super) response: oneshot::Sender<BoxStream<'static, PeerBatch>>,
 }
 
+/// A client for each of the two connections to a peer.
+#[derive(Clone)]
+pub(super) struct Lanes {
+    pub(super) control: PeerClient<Channel>,
+    pub(super) bulk: PeerClient<Channel>,
+}
+
 /// Another member.
 pub(crate) struct Peer {
     pub(super) id: NodeId,
@@ -61,13 +68,10 @@ pub(crate) struct Peer {
     pub(super) routes: PeerRoutes,
     pub(super) log: PeerLog,
     pub(super) outbox: Outbox,
-    /// The control connection that this member has opened, while it works.
-    pub(super) connection: Signal<Option<PeerClient<Channel>>>,
+    /// The connections that this member has opened, while they work.
+    pub(super) connection: Signal<Option<Lanes>>,
     /// Notified when another route may be better than the current one.
     pub(super) route_suspect: Notify,
-    /// Notified when this member gains a peer URL in the member list that is not in its
-    /// `--initial-advertise-peer-urls`.
-    pub(super) own_url_added: Notify,
     /// Notified when the peer reports how long it has received nothing from this member.
     pub(super) silence_reported: Notify,
     /// The peer's newest `PullMessages` call that is not in use. An older one may belong to a dead
@@ -162,7 +166,6 @@ impl Peer {
             ),
             connection: Signal::new(None),
             route_suspect: Notify::new(),
-            own_url_added: Notify::new(),
             silence_reported: Notify::new(),
             pull: Mutex::new(None),
             pull_arrived: Notify::new(),
@@ -205,7 +208,10 @@ impl Peer {
     /// Returns a client for short RPCs, or `None` if no address is known. It shares the control
     /// connection, so RPCs need no handshake and do not queue behind entries.
     pub(crate) fn client(&self) -> Option<PeerClient<Channel>> {
-        self.connection.get().or_else(|| self.routes.dial(self.call_timeout.initial()))
+        match self.connection.get() {
+            Some(lanes) => Some(lanes.control),
+            None => self.routes.dial(self.call_timeout.initial()),
+        }
     }
 
     /// Makes a short call. Returns `None` if no address is known, or no response comes in time.
@@ -227,21 +233,41 @@ impl Peer {
         }
     }
 
-    /// Returns a client for transferring entries, snapshots or values. It uses a dedicated
-    /// connection, so that transfers do not delay heartbeats. Use `transfer_timed_out` as the
-    /// response timeout.
+    /// Returns a client for transferring snapshots or values, or `None` if no address is known. It
+    /// shares the bulk connection, because a firewall may block new ones, and because heartbeats
+    /// must not queue behind a transfer. Use `transfer_timed_out` as the response timeout.
     pub(crate) fn transfer_client(&self) -> Option<PeerClient<Channel>> {
-        if self.connection.get().is_some() {
-            // The route is known to work, so allow the maximum time for the handshake.
-            self.routes.dial(self.transfer_timeout.cap())
-        } else {
-            self.routes.dial(self.call_timeout.initial())
+        match self.connection.get() {
+            Some(lanes) => Some(lanes.bulk),
+            None => self.routes.dial(self.call_timeout.initial()),
         }
+    }
+
+    /// Creates the client for a new bulk connection. The control connection has shown that the
+    /// route works, so the handshake gets the maximum time.
+    pub(super) fn dial_bulk(&self) -> Option<PeerClient<Channel>> {
+        self.routes.dial(self.transfer_timeout.cap())
+    }
+
+    /// Waits until this member is connected to the peer, and returns the bulk connection's client.
+    pub(crate) async fn connected(&self) -> PeerClient<Channel> {
+        self.connection.wait_for(Option::is_some).await.expect("peer should be connected").bulk
+    }
+
+    /// Completes when this member has no connection to the peer.
+    pub(crate) async fn disconnected(&self) {
+        self.connection.wait_for(Option::is_none).await;
     }
 
     /// Completes when the next response of a transfer is overdue.
     pub(crate) async fn transfer_timed_out(&self) {
-        self.timed_out(&self.transfer_timeout).await;
+        if !self.is_inbound_only() {
+            return self.timed_out(&self.transfer_timeout).await;
+        }
+
+        // A pushed snapshot uses the peer's connection, which may be slow too.
+        self.handles.context.clock.sleep(self.transfer_timeout.get()).await;
+        self.transfer_timeout.double();
     }
 
     pub(crate) fn transfer_succeeded(&self) {
@@ -256,8 +282,7 @@ impl Peer {
         let extension = timeout.get() - timeout.initial();
         clock.sleep(timeout.initial()).await;
 
-        let disconnected = self.connection.wait_for(Option::is_none);
-        if clock.within(extension, disconnected).await.is_none() {
+        if clock.within(extension, self.disconnected()).await.is_none() {
             timeout.double();
         }
     }

@@ -3,6 +3,7 @@
 use super::dialer::Dialer;
 use super::link::Link;
 use super::peer::{Peer, PeerHandles, StreamKind};
+use super::pushes::Pushes;
 use super::transfers::Transfers;
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::{MonotonicTime, Signal};
@@ -11,7 +12,7 @@ use detcd_proto::raftpb::peer_client::PeerClient;
 use detcd_proto::raftpb::{
     HealthReport, InfoRequest, InfoResponse, Member, PeerHeader, ReachedMember,
 };
-use detcd_raft::{Message, NodeId};
+use detcd_raft::{Message, NodeId, Payload};
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,6 +54,7 @@ pub struct Peers {
     pub(crate) rollback_deadline: Signal<Option<MonotonicTime>>,
     /// Checkpoints that are being sent to other members.
     pub(crate) transfers: Transfers,
+    pub(crate) pushes: Pushes,
 }
 
 impl Peers {
@@ -63,6 +65,7 @@ impl Peers {
             probed: Mutex::default(),
             rollback_deadline: Signal::default(),
             transfers: Transfers::default(),
+            pushes: Pushes::default(),
         }
     }
 
@@ -73,10 +76,7 @@ impl Peers {
     /// Adds a peer or updates its addresses. An existing connection stays in use until a connection
     /// to a new address succeeds.
     pub(crate) fn set(&self, id: NodeId, urls: &[String]) {
-        if id == self.handles.context.settings.member_id {
-            return self.announce_own_urls(urls);
-        }
-        if urls.is_empty() {
+        if id == self.handles.context.settings.member_id || urls.is_empty() {
             return;
         }
 
@@ -93,18 +93,6 @@ impl Peers {
         peer.routes.urls.set(urls.to_vec());
         let link = tokio::spawn(Link::new(peer.clone()).run());
         peers.insert(id, LinkedPeer { peer, link });
-    }
-
-    /// Announces this member's new URLs, because a peer that needs a snapshot from this member
-    /// can't learn them from the log.
-    fn announce_own_urls(&self, urls: &[String]) {
-        let advertised = &self.handles.context.settings.peer_urls;
-        if urls.iter().all(|url| advertised.contains(url)) {
-            return;
-        }
-        for LinkedPeer { peer, .. } in self.lock().values() {
-            peer.own_url_added.notify_one();
-        }
     }
 
     /// Sets the complete list of members that can be reached.
@@ -189,6 +177,13 @@ impl Peers {
 
         if let Some(peer) = self.get(message.to) {
             self.handles.context.recorder.message_sent(message.to, &message);
+
+            // A peer sends through this member's pull only if it has no connection of its own.
+            if matches!(message.payload, Payload::Snapshot { .. })
+                && peer.activity().received_on == StreamKind::Pull
+            {
+                self.pushes.schedule(message.to);
+            }
             peer.send(message);
         }
     }

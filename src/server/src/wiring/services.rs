@@ -161,7 +161,7 @@ impl Handles {
         }
     }
 
-    fn snapshots(&self, shared: &ServiceHandles) -> Snapshots {
+    pub(super) fn snapshots(&self, shared: &ServiceHandles) -> Snapshots {
         Snapshots {
             context: self.context.clone(),
             disk: self.disk.clone(),

@@ -3,6 +3,7 @@
 use super::handles::{Handles, ServiceHandles};
 use crate::checkpoints::checkpointer::CheckpointHandles;
 use crate::checkpoints::hint_writer::HintWriter;
+use crate::checkpoints::pusher;
 use crate::compaction::auto_compactor::AutoCompactor;
 use crate::compaction::compactor::Compactor;
 use crate::compaction::sample_file::{self, SampleFile};
@@ -30,6 +31,7 @@ use crate::transport::prober::Prober;
 use detcd_config::url;
 use detcd_env::RateLimiter;
 use detcd_storage::{DataDir, SetAside};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -83,6 +85,7 @@ impl Handles {
             spawn(self.admission.clone().run()),
             spawn(versions.run(config.rollback_time)),
             spawn(compactor.run(config.auto_compaction)),
+            spawn(pusher::run(Arc::new(self.snapshots(shared)))),
         ]
     }
 

@@ -1,6 +1,7 @@
 //! Cuts and restores the network links of a cluster.
 
 use super::Cluster;
+use crate::network::sockets::{self, Undo};
 use madsim::task::NodeId;
 use sim_check::causes::Cause;
 use sim_plan::fault::Direction;
@@ -78,6 +79,11 @@ impl Cluster {
                 self.unclog(from, to);
             }
         }
+    }
+
+    /// Drops the connection attempts of a member, until the guard is dropped.
+    pub fn block_dialing(&self, member: usize) -> Undo {
+        sockets::block_dialing(self.inner.members[member].node)
     }
 
     /// Restores every link among `members` and the clients, whatever cut it.
