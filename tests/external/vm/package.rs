@@ -18,10 +18,14 @@ pub(crate) fn from_install_to_purge() -> Result<()> {
     let debian = Debian::boot()?;
     let guest = &debian.guest;
 
-    guest.run("apt install -y ./new.deb")?;
+    // A member that started before it was configured would stay in a cluster of its own.
+    guest.run("apt install -y ./new.deb; test ! -e /var/lib/detcd/default.etcd")?;
+    guest.run("echo 'audit-log: /var/log/detcd/audit.log' >> /etc/detcd/detcd.yaml")?;
+    guest.run(quote("operations/install.md", "systemctl enable --now detcd")?)?;
     guest.expect("systemctl is-active detcd", "active")?;
     guest.expect("cd /usr/lib/systemd/system; systemd-analyze verify ./detcd*", "")?;
     guest.run("detcdctl put account 100; detcdctl doctor")?;
+    guest.wait_for("test -e /var/log/detcd/audit.log")?;
     enable_backups(guest)?;
 
     restarts_after_a_crash(guest)?;
@@ -30,10 +34,10 @@ pub(crate) fn from_install_to_purge() -> Result<()> {
     backs_up_by_the_timer(guest)?;
 
     // This step prepares a machine to join a three-member cluster.
-    let move_aside = "systemctl stop detcd\n\
-                      detcdutl set-aside move --data-dir /var/lib/detcd/default.etcd\n\
-                      systemctl start --no-block detcd";
+    let move_aside = "detcdutl set-aside move --data-dir /var/lib/detcd/default.etcd";
+    guest.run("systemctl stop detcd")?;
     guest.run(quote("operations/install.md", move_aside)?)?;
+    guest.run(quote("operations/install.md", "systemctl enable --now --no-block detcd")?)?;
     guest.wait_for("systemctl is-active detcd")?;
     guest.expect(READ, "")?;
 
@@ -51,7 +55,7 @@ pub(crate) fn upgrade_and_back() -> Result<()> {
     let debian = Debian::boot()?;
     let guest = &debian.guest;
 
-    guest.run("apt install -y ./old.deb")?;
+    guest.run("apt install -y ./old.deb; systemctl enable --now detcd")?;
     guest.run("detcdctl put account 100 --command-timeout=60s --dial-timeout=60s")?;
     // With a locally edited config, dpkg prompts during the upgrade if the packaged one changed.
     guest.run("echo 'quota-backend-bytes: 1000000000' >> /etc/detcd/detcd.yaml")?;

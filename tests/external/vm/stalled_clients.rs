@@ -36,7 +36,7 @@ pub(crate) fn run() -> Result<()> {
     guest.run("echo bbr > /proc/sys/net/ipv4/tcp_congestion_control")?;
     // The default scales with the guest's small memory and would mask the problem.
     guest.run("echo 1000000 1000000 1000000 > /proc/sys/net/ipv4/tcp_mem")?;
-    guest.run("apt install -y ./new.deb")?;
+    guest.run("apt install -y ./new.deb; systemctl start detcd")?;
     guest.run(&format!("systemctl set-property detcd MemoryMax={LIMIT_MIB}M"))?;
 
     // The full buffers of 400 watchers fit into the limit. Those of 2,000 do not.
