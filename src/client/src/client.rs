@@ -1,30 +1,21 @@
-//! The cluster client: endpoint failover, authentication and retries.
+//! The cluster client, which sends requests and carries out the remedies of the retry policy.
 
 use crate::config::Config;
 use crate::connector::Connector;
-use crate::error::{DialError, Error, Result};
+use crate::dial::{RETRY_PAUSE, dial_any, dial_once};
+use crate::error::{Error, Result};
+use crate::retry::{ATTEMPT_TIMEOUT, Credentials, Policy, Remedy, Retry};
 use crate::rpc::Rpc;
-use crate::status_page::StatusPage;
-use crate::wire_error::WireError;
-use detcd_proto::Error::NotSupportedForLearner;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use detcd_proto::unary::{self, SizeLimits};
 use detcd_proto::{Channel, decode};
-use futures::future::{BoxFuture, FutureExt, select_all};
+use futures::future::BoxFuture;
 use prost::bytes::Bytes;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-use tonic::{Request, Status};
-
-/// The delay before redialing the endpoints.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The timeout for fetching `/status`, which explains why a member is rejecting gRPC connections.
-const STATUS_PAGE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The maximum number of retries after the server rejects a token as stale.
-const STALE_TOKEN_RETRIES: usize = 10;
+use tonic::Request;
 
 /// A connection to one member of a cluster.
 ///
@@ -38,8 +29,6 @@ pub struct Client {
     current: usize,
     channel: Channel,
     token: String,
-    /// The indexes of the connectors whose members rejected a request because they are learners.
-    learners: BTreeSet<usize>,
 }
 
 /// A type-erased request, so that the failover and retry logic is compiled only once.
@@ -54,16 +43,6 @@ impl EncodedRequest {
     }
 }
 
-/// A request's failover and timeout policy.
-#[derive(Clone, Copy)]
-enum RetryPolicy {
-    /// Try any member, with this timeout.
-    WithFailover(Duration),
-    /// Use the current member, with the command timeout.
-    WithoutFailover,
-    WithoutTimeout,
-}
-
 impl Client {
     /// Dials all endpoints until one is serving, then authenticates if a user is configured.
     ///
@@ -74,7 +53,10 @@ impl Client {
         let connectors = Connector::load_all(&config).await?;
         let dialed = timeout(config.command_timeout, dial_any(&connectors, &config)).await;
         let (current, channel) = dialed.map_err(|_| Error::Timeout)?;
-        Client::start(config, connectors, current, channel).await
+
+        let token = config.token.clone();
+        let client = Client { config: Arc::new(config), connectors, current, channel, token };
+        client.start(Policy::AtMostOnce).await
     }
 
     /// Like [`Client::connect`], but makes a single attempt on the first endpoint.
@@ -84,106 +66,141 @@ impl Client {
     pub async fn connect_once(config: Config) -> Result<Client> {
         let connectors = Connector::load_all(&config).await?;
         let channel = connectors[0].channel(&config).await?;
-        Client::start(config, connectors, 0, channel).await
+
+        let token = config.token.clone();
+        let client = Client { config: Arc::new(config), connectors, current: 0, channel, token };
+        client.start(Policy::Pinned).await
     }
 
-    /// Builds a client on the `channel` opened by `connectors[current]`, and authenticates.
-    async fn start(
-        config: Config,
-        connectors: Vec<Connector>,
-        current: usize,
-        channel: Channel,
-    ) -> Result<Client> {
-        let token = config.token.clone();
-        let config = Arc::new(config);
-        let learners = BTreeSet::new();
-        let mut client = Client { config, connectors, current, channel, token, learners };
-        client.log_in().await?;
-        Ok(client)
+    /// Logs in for the first time.
+    fn start(mut self, policy: Policy) -> BoxFuture<'static, Result<Client>> {
+        let limit = self.config.command_timeout;
+        let logging_in = async move {
+            let mut retry = Retry::new(policy);
+            while let Err(error) = self.log_in().await {
+                self.recover(&mut retry, error).await?;
+            }
+            Ok(self)
+        };
+        Box::pin(async move { timeout(limit, logging_in).await.unwrap_or(Err(Error::Timeout)) })
     }
 
     /// Sends a request with the command timeout, reauthenticating if the token is stale. During an
-    /// [outage](Error::is_outage), a read fails over to another member, while a write returns the
-    /// error.
+    /// [outage](Error::is_outage), the request fails over to another member if it is
+    /// [repeatable](Rpc::IS_REPEATABLE) or [was not processed](Error::is_unsent).
     ///
     /// # Errors
     /// Returns `Error::Status` if the RPC fails, `Error::Login` if reauthentication fails, and
     /// `Error::Timeout` on timeout. A write that fails with an outage or timeout may still be
     /// applied.
     pub async fn call<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
-        let policy = if message.is_read_only() {
-            RetryPolicy::WithFailover(self.config.command_timeout)
-        } else {
-            RetryPolicy::WithoutFailover
-        };
-        Ok(decode(self.call_encoded(EncodedRequest::new(message), policy).await?)?)
+        self.call_within(Duration::ZERO, message).await
     }
 
-    /// Like [`Client::call`], but only for read-only requests. The timeout is `limit` or the
-    /// command timeout, whichever is longer.
+    /// Like [`Client::call`], but the timeout is `limit` if that exceeds the command timeout.
     ///
     /// # Errors
     /// Returns the same errors as `call`.
-    pub async fn read_within<R: Rpc>(
+    pub async fn call_within<R: Rpc>(
         &mut self,
         limit: Duration,
         message: R,
     ) -> Result<R::Response> {
-        assert!(message.is_read_only(), "only reads may be retried");
-
-        let policy = RetryPolicy::WithFailover(limit.max(self.config.command_timeout));
-        Ok(decode(self.call_encoded(EncodedRequest::new(message), policy).await?)?)
+        let policy = if R::IS_REPEATABLE { Policy::Repeatable } else { Policy::AtMostOnce };
+        let limit = limit.max(self.config.command_timeout);
+        Ok(decode(self.send_within(limit, EncodedRequest::new(message), policy).await?)?)
     }
 
-    /// Like [`Client::call`], but never fails over, even for reads, except to [leave a
-    /// learner](Client::fail_over_from_learner).
+    /// Like [`Client::call`], but never fails over, except to leave a learner.
     ///
     /// # Errors
     /// Returns the same errors as `call`.
     pub async fn call_without_failover<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
-        Ok(decode(
-            self.call_encoded(EncodedRequest::new(message), RetryPolicy::WithoutFailover).await?,
-        )?)
+        let limit = self.config.command_timeout;
+        Ok(decode(self.send_within(limit, EncodedRequest::new(message), Policy::Pinned).await?)?)
     }
 
-    /// Like [`Client::call_without_failover`], but without a timeout, for long-running requests.
+    /// Like [`Client::call`], but without a timeout, and never resends a request that may have been
+    /// processed.
     ///
     /// # Errors
-    /// Returns the same errors as `call`, except that only reauthentication can time out.
+    /// Returns the same errors as `call`, except for `Error::Timeout`.
     pub async fn call_without_timeout<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
-        Ok(decode(
-            self.call_encoded(EncodedRequest::new(message), RetryPolicy::WithoutTimeout).await?,
-        )?)
+        self.call_with(&mut Retry::at_most_once(), message).await
+    }
+
+    /// Sends an idempotent request until a member with a leader responds to it.
+    pub(crate) async fn call_persistently<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
+        self.call_with(&mut Retry::persistent(ATTEMPT_TIMEOUT), message).await
+    }
+
+    pub(crate) async fn call_with<R: Rpc>(
+        &mut self,
+        retry: &mut Retry,
+        message: R,
+    ) -> Result<R::Response> {
+        Ok(decode(self.send(EncodedRequest::new(message), retry).await?)?)
+    }
+
+    /// Prepares the next attempt of a request that failed with `error`, by logging in again or by
+    /// switching to another member. Waits for a member without a timeout.
+    ///
+    /// # Errors
+    /// Returns `error` if the request must not be resent or would fail again, and `Error::Login` if
+    /// reauthentication fails.
+    pub fn recover<'a>(
+        &'a mut self,
+        retry: &'a mut Retry,
+        mut error: Error,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            loop {
+                match retry.remedy(&error, self.credentials()) {
+                    None => return Err(error),
+                    Some(Remedy::LeaveLearner) => return self.leave_learner(retry, error).await,
+                    Some(Remedy::FailOver) => break,
+                    Some(Remedy::LogIn) => {
+                        sleep(RETRY_PAUSE).await;
+                        match retry.attempt(self.log_in()).await {
+                            Ok(()) => return Ok(()),
+                            Err(login_error) => error = login_error,
+                        }
+                    }
+                }
+            }
+
+            // A persistent request has no timeout after which the outage could be reported.
+            if retry.policy == Policy::Persistent && retry.last_outage.is_none() {
+                self.warn(format_args!("{error}; retrying"));
+            }
+            retry.last_outage = Some(format!("{}: {error}", self.connector().address()));
+            self.fail_over(retry).await;
+            Ok(())
+        })
     }
 
     /// Reconnects after a short delay, preferring a different endpoint but falling back to the
     /// current one if no other is serving. Never times out.
     pub async fn reconnect(&mut self) {
-        sleep(RETRY_PAUSE).await;
-        self.learners.clear();
-
-        let current = BTreeSet::from([self.current]);
-        (self.current, self.channel) =
-            match dial_once(&self.connectors, &current, &self.config).await {
-                Ok(other) => other,
-                Err(_) => dial_any(&self.connectors, &self.config).await,
-            };
+        self.fail_over(&mut Retry::repeatable()).await;
     }
 
-    /// If `error` shows that the current member is a learner, switches to a serving endpoint that
-    /// is not known to be a learner. Returns whether to retry the request. Retrying is safe even
-    /// for a write, because the learner did not execute it.
-    pub async fn fail_over_from_learner(&mut self, error: &Error) -> bool {
-        if !error.is(NotSupportedForLearner) {
-            return false;
+    /// Like [`Client::reconnect`], but prefers the endpoints on which `retry` has not failed yet.
+    /// Otherwise, a client could alternate between two members of a minority forever.
+    pub(crate) async fn fail_over(&mut self, retry: &mut Retry) {
+        sleep(RETRY_PAUSE).await;
+        if !self.switch_to_untried(retry).await {
+            (self.current, self.channel) = dial_any(&self.connectors, &self.config).await;
         }
-        self.learners.insert(self.current);
+    }
 
-        // Boxed so that this rare path does not inflate every request's future.
-        let dialing = dial_once(&self.connectors, &self.learners, &self.config).boxed();
-        let Ok(dialed) = dialing.await else {
-            // Forget the known learners, because they may be promoted before the next request.
-            self.learners.clear();
+    /// Returns whether an endpoint on which `retry` has not failed accepted a connection. If none
+    /// did, all endpoints count as untried again.
+    async fn switch_to_untried(&mut self, retry: &mut Retry) -> bool {
+        retry.failed_endpoints.insert(self.current);
+        let dialed = dial_once(&self.connectors, &retry.failed_endpoints, &self.config).await;
+        let Some(dialed) = dialed else {
+            retry.failed_endpoints.clear();
             return false;
         };
 
@@ -191,43 +208,23 @@ impl Client {
         true
     }
 
-    /// Recovers from an error in an RPC without a deadline, such as a watch, by switching to a
-    /// voter, reauthenticating or waiting for a member. Returns `true` if the RPC should be
-    /// retried, and `false` if retrying would not help.
-    pub async fn recover(&mut self, error: &Error) -> bool {
-        if self.fail_over_from_learner(error).await || self.renew_token(error.wire_error()).await {
-            return true;
+    /// Switches to another endpoint, or returns the learner's `rejection` if there is none.
+    async fn leave_learner(&mut self, retry: &mut Retry, rejection: Error) -> Result<()> {
+        // The other endpoints may be voters that are down, for which a persistent request waits.
+        if retry.policy == Policy::Persistent && self.connectors.len() > 1 {
+            self.fail_over(retry).await;
+            return Ok(());
         }
-
-        // If only learners respond, the other endpoints may be voters that are down.
-        let is_voter_missing = error.is(NotSupportedForLearner) && self.connectors.len() > 1;
-        if !error.is_outage() && !is_voter_missing {
-            return false;
-        }
-
-        self.reconnect().await;
-        true
+        if self.switch_to_untried(retry).await { Ok(()) } else { Err(rejection) }
     }
 
-    /// Reauthenticates after a short delay if `rejection` indicates a stale token and a password is
-    /// configured. Returns whether to reopen the rejected stream.
-    pub async fn renew_token(&mut self, rejection: Option<WireError>) -> bool {
-        let has_password = !self.config.user.is_empty() && self.config.token.is_empty();
-        if !has_password || !rejection.is_some_and(|error| error.is_stale_token()) {
-            return false;
-        }
-
-        sleep(RETRY_PAUSE).await;
-        match self.log_in().await {
-            Ok(()) => true,
-            // After an outage the password may still be valid, so the caller should retry.
-            Err(error) => error.is_outage(),
-        }
+    /// Reports a non-fatal problem with the current endpoint to [`Config::on_warning`].
+    pub(crate) fn warn(&self, problem: impl std::fmt::Display) {
+        (self.config.on_warning)(&format!("{}: {problem}", self.connector().address()));
     }
 
-    /// Reports a non-fatal error to [`Config::on_warning`].
-    pub(crate) fn warn(&self, error: &Error) {
-        (self.config.on_warning)(&format!("{}: {error}", self.connector().address()));
+    pub(crate) fn command_timeout(&self) -> Duration {
+        self.config.command_timeout
     }
 
     /// The current endpoint's connector.
@@ -258,72 +255,47 @@ impl Client {
         request
     }
 
-    fn call_encoded(
+    /// Like [`Client::request`], but a member without a leader fails the request instead of holding
+    /// it, as with clientv3's `WithRequireLeader`.
+    pub(crate) fn request_requiring_leader<T>(&self, message: T) -> Request<T> {
+        let mut request = self.request(message);
+        let value = "true".parse().expect("header value should be ASCII");
+        request.metadata_mut().insert("hasleader", value);
+        request
+    }
+
+    fn send_within(
         &mut self,
+        limit: Duration,
         request: EncodedRequest,
-        policy: RetryPolicy,
+        policy: Policy,
     ) -> BoxFuture<'_, Result<Bytes>> {
         Box::pin(async move {
-            match policy {
-                // tokio rounds deadlines up to a millisecond, so a fast response could otherwise
-                // beat a zero timeout.
-                RetryPolicy::WithFailover(limit) if limit.is_zero() => Err(Error::Timeout),
-                RetryPolicy::WithoutFailover if self.config.command_timeout.is_zero() => {
-                    Err(Error::Timeout)
-                }
-                RetryPolicy::WithFailover(limit) => self.send_to_any(&request, limit).await,
-                RetryPolicy::WithoutFailover => {
-                    let result =
-                        timeout(self.config.command_timeout, self.send_authenticated(&request));
-                    result.await.unwrap_or(Err(Error::Timeout))
-                }
-                RetryPolicy::WithoutTimeout => self.send_authenticated(&request).await,
+            // tokio rounds deadlines up to a millisecond, so a fast response could otherwise beat a
+            // zero timeout.
+            if limit.is_zero() {
+                return Err(Error::Timeout);
             }
+
+            let mut retry = Retry::new(policy);
+            if let Ok(result) = timeout(limit, self.send(request, &mut retry)).await {
+                return result;
+            }
+
+            // A bare timeout would hide why the members were unavailable.
+            if let Some(outage) = retry.last_outage {
+                (self.config.on_warning)(&outage);
+            }
+            Err(Error::Timeout)
         })
     }
 
-    /// Sends a read, failing over to another member during an outage.
-    async fn send_to_any(&mut self, request: &EncodedRequest, limit: Duration) -> Result<Bytes> {
-        let mut last_failure = None;
-        let attempts = timeout(limit, async {
-            loop {
-                match self.send_authenticated(request).await {
-                    Err(error) if error.is_outage() => {
-                        let address = self.connector().address();
-                        last_failure = Some(format!("{address}: {error}"));
-                        self.reconnect().await;
-                    }
-                    result => return result,
-                }
-            }
-        });
-        let result = attempts.await.unwrap_or(Err(Error::Timeout));
-
-        // A bare timeout would hide why the members were unavailable.
-        if result.is_err()
-            && let Some(failure) = last_failure
-        {
-            (self.config.on_warning)(&failure);
-        }
-        result
-    }
-
-    /// Sends a request, reauthenticating if the token is stale.
-    async fn send_authenticated(&mut self, request: &EncodedRequest) -> Result<Bytes> {
-        for _ in 0..STALE_TOKEN_RETRIES {
-            match self.send_to_voter(request).await {
-                Err(Error::Status(status)) if is_stale_token(&status) => self.log_in().await?,
-                result => return result,
-            }
-        }
-        self.send_to_voter(request).await
-    }
-
-    /// Sends a request, switching to another member if a learner rejects it.
-    async fn send_to_voter(
-        &mut self,
-        EncodedRequest { path, message }: &EncodedRequest,
-    ) -> Result<Bytes> {
+    /// Sends a request until it succeeds or `retry` declares its error final.
+    fn send<'a>(
+        &'a mut self,
+        EncodedRequest { path, message }: EncodedRequest,
+        retry: &'a mut Retry,
+    ) -> BoxFuture<'a, Result<Bytes>> {
         // Apply the configured size limits only to KV requests, so that a low limit does not break
         // other commands.
         let limits = if path.starts_with("/etcdserverpb.KV/") {
@@ -335,124 +307,52 @@ impl Client {
             SizeLimits::MAX
         };
 
-        loop {
-            let request = self.request(message.clone());
-            let error = match unary::call(self.channel(), path, request, limits).await {
-                Ok(response) => return Ok(response),
-                Err(status) => Error::from(status),
-            };
-            if !self.fail_over_from_learner(&error).await {
-                return Err(error);
+        Box::pin(async move {
+            loop {
+                let request = if retry.policy == Policy::Persistent {
+                    self.request_requiring_leader(message.clone())
+                } else {
+                    self.request(message.clone())
+                };
+
+                let response = unary::call(self.channel(), path, request, limits);
+                match retry.attempt(async { Ok(response.await?) }).await {
+                    Ok(response) => return Ok(response),
+                    Err(error) => self.recover(retry, error).await?,
+                }
             }
+        })
+    }
+
+    fn credentials(&self) -> Credentials {
+        if !self.config.token.is_empty() {
+            Credentials::FixedToken
+        } else if self.config.user.is_empty() {
+            Credentials::None
+        } else if self.token.is_empty() {
+            Credentials::Password
+        } else {
+            Credentials::PasswordAndToken
         }
     }
 
-    /// Obtains a new token with the user's password. Does nothing if no user is set or a token was
-    /// configured.
+    /// Makes one attempt to obtain a new token. Does nothing if the client has no password.
     async fn log_in(&mut self) -> Result<()> {
-        let Config { user, password, token, command_timeout, .. } = &*self.config;
-        if user.is_empty() || !token.is_empty() {
+        if matches!(self.credentials(), Credentials::None | Credentials::FixedToken) {
             return Ok(());
         }
 
+        let Config { user, password, .. } = &*self.config;
         let request = AuthenticateRequest { name: user.clone(), password: password.clone() };
-        let result = timeout(*command_timeout, self.authenticate(request)).await;
-        match result.map_err(|_| Error::Timeout)? {
-            Ok(token) => self.token = token,
+        let EncodedRequest { path, message } = EncodedRequest::new(request);
+        let response = unary::call(self.channel(), path, Request::new(message), SizeLimits::MAX);
+
+        match response.await.and_then(decode::<AuthenticateResponse>).map_err(Error::Login) {
+            Ok(response) => self.token = response.token,
             // As in etcd's clients, the user is ignored if authentication is disabled.
-            Err(error) if error.is(detcd_proto::Error::AuthNotEnabled) => {}
+            Err(error) if error.is(detcd_proto::Error::AuthNotEnabled) => self.token.clear(),
             Err(error) => return Err(error),
         }
         Ok(())
     }
-
-    /// Asks a voter for a token.
-    async fn authenticate(&mut self, request: AuthenticateRequest) -> Result<String> {
-        let EncodedRequest { path, message } = EncodedRequest::new(request);
-        loop {
-            let request = Request::new(message.clone());
-            let response = unary::call(self.channel(), path, request, SizeLimits::MAX).await;
-            let error = match response.and_then(decode::<AuthenticateResponse>) {
-                Ok(response) => return Ok(response.token),
-                Err(status) => Error::Login(status),
-            };
-            if !self.fail_over_from_learner(&error).await {
-                return Err(error);
-            }
-        }
-    }
-}
-
-fn is_stale_token(status: &Status) -> bool {
-    WireError::parse(status.message()).is_some_and(|error| error.is_stale_token())
-}
-
-/// Dials all endpoints until one connects. Returns its index and its connection.
-async fn dial_any(connectors: &[Connector], config: &Config) -> (usize, Channel) {
-    let mut reported = Vec::new();
-    loop {
-        let failures = match dial_once(connectors, &BTreeSet::new(), config).await {
-            Ok(connected) => return connected,
-            Err(failures) => failures,
-        };
-
-        // Warn of each failure only once, not in every round.
-        for failure in failures {
-            if !reported.contains(&failure) {
-                (config.on_warning)(&failure);
-                reported.push(failure);
-            }
-        }
-        sleep(RETRY_PAUSE).await;
-    }
-}
-
-/// Dials all endpoints concurrently, except for the indexes in `skipped`. Returns the index and
-/// channel of the first to connect, or the reason each one failed.
-async fn dial_once(
-    connectors: &[Connector],
-    skipped: &BTreeSet<usize>,
-    config: &Config,
-) -> Result<(usize, Channel), Vec<String>> {
-    let mut attempts = Vec::new();
-    for (index, connector) in connectors.iter().enumerate() {
-        if !skipped.contains(&index) {
-            attempts.push(Box::pin(async move { (index, dial(connector, config).await) }));
-        }
-    }
-
-    let mut failures = Vec::new();
-    while !attempts.is_empty() {
-        let ((index, result), _, unfinished) = select_all(attempts).await;
-        attempts = unfinished;
-
-        let address = connectors[index].address();
-        match result {
-            Ok(channel) => {
-                (config.on_dial)(&format!("{address}: connected"));
-                return Ok((index, channel));
-            }
-            Err(error) => {
-                let failure = format!("{address}: {error}");
-                (config.on_dial)(&failure);
-                failures.push(failure);
-            }
-        }
-    }
-    Err(failures)
-}
-
-/// Dials one endpoint. If the member is not serving clients, the error carries its stated reason.
-async fn dial(connector: &Connector, config: &Config) -> Result<Channel> {
-    let error = match connector.channel(config).await {
-        Ok(channel) => return Ok(channel),
-        Err(error) => error,
-    };
-
-    if let Ok(Some(page)) = timeout(STATUS_PAGE_TIMEOUT, StatusPage::read(connector)).await
-        && let Some(message) = page.not_serving_message()
-    {
-        return Err(Error::Dial(DialError::other(message)));
-    }
-    Err(error)
 }

@@ -1,6 +1,18 @@
 //! Client configuration.
 
+use crate::error::DialError;
+use detcd_proto::Channel;
+use futures::future::BoxFuture;
+use std::sync::Arc;
 use std::time::Duration;
+
+/// Receives a line for the user. It is called between lease renewals, so it must not block while
+/// the client has a [`Session`](crate::Session).
+pub type Callback = Arc<dyn Fn(&str) + Send + Sync>;
+
+/// Connects to an endpoint.
+pub type OpenChannel =
+    Arc<dyn Fn(&str) -> BoxFuture<'static, Result<Channel, DialError>> + Send + Sync>;
 
 /// A client's endpoints, credentials and limits. An empty string means "not set".
 ///
@@ -39,11 +51,11 @@ pub struct Config {
     /// The maximum size of a KV response.
     pub max_recv_bytes: usize,
     /// Called with `endpoint: reason` for failures that a retry or a timeout would hide.
-    pub on_warning: fn(&str),
+    pub on_warning: Callback,
     /// Called with `endpoint: outcome` for each connection attempt.
-    pub on_dial: fn(&str),
+    pub on_dial: Callback,
     /// Opens a channel to an endpoint over a custom transport. Used only in simulation builds.
-    pub open_channel: Option<fn(&str) -> detcd_proto::Channel>,
+    pub open_channel: Option<OpenChannel>,
 }
 
 impl Default for Config {
@@ -64,8 +76,8 @@ impl Default for Config {
             keepalive_timeout: Duration::from_secs(6),
             max_request_bytes: 2 << 20,
             max_recv_bytes: i32::MAX as usize,
-            on_warning: |_| {},
-            on_dial: |_| {},
+            on_warning: Arc::new(|_| {}),
+            on_dial: Arc::new(|_| {}),
             open_channel: None,
         }
     }

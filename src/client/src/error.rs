@@ -2,6 +2,7 @@
 
 use crate::wire_error::WireError;
 use std::error::Error as StdError;
+use std::iter::successors;
 use tonic::{Code, Status};
 
 /// An error connecting to a cluster or executing a request.
@@ -62,6 +63,14 @@ impl Error {
         }
     }
 
+    /// Whether no member processed the request, so that even a write is safe to resend: the
+    /// connection failed before the request was sent, or the member refused its HTTP/2 stream
+    /// (RFC 9113, section 8.7), as it does during a graceful shutdown.
+    pub fn is_unsent(&self) -> bool {
+        let mut causes = successors(self.status().and_then(Status::source), |&it| it.source());
+        self.dial_error().is_some() || causes.any(prevents_delivery)
+    }
+
     /// Returns the connection failure that caused this error, if any. RPCs can fail this way too,
     /// because a channel redials after losing its connection.
     pub fn dial_error(&self) -> Option<&DialError> {
@@ -76,6 +85,17 @@ impl From<Status> for Error {
     fn from(status: Status) -> Error {
         Error::Status(status)
     }
+}
+
+fn prevents_delivery(cause: &(dyn StdError + 'static)) -> bool {
+    // h2 reports the server's GOAWAY only to the streams above its last stream ID.
+    if let Some(error) = cause.downcast_ref::<h2::Error>() {
+        let is_after_go_away = error.is_go_away() && error.is_remote();
+        return is_after_go_away || error.reason() == Some(h2::Reason::REFUSED_STREAM);
+    }
+
+    // hyper cancels the requests that are still in its queue when the connection closes.
+    cause.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_canceled)
 }
 
 /// Formats a status as etcd's Go client does: etcd's own errors are shown without their code.

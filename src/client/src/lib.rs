@@ -1,9 +1,9 @@
 //! An etcd v3 API client that works with both detcd and etcd, modeled on etcd's `client/v3`.
 //!
 //! A [`Client`] dials all endpoints in its [`Config`] concurrently, keeps the first connection to a
-//! serving member, and authenticates. Reads are retried on another member if the current one is
-//! unavailable. A write that may have been applied is never retried, except in
-//! [`Client::release_lease`].
+//! serving member, and authenticates. One retry policy, in `retry.rs`, decides when a request is
+//! sent again. A put, delete, transaction or other write that may have been applied is never
+//! resent, unless clientv3 resends it too.
 //!
 //! ```no_run
 //! use detcd_client::{Client, Config};
@@ -38,9 +38,11 @@
 //! | Task | API |
 //! |---|---|
 //! | send a unary request | [`Client::call`], with any [`Rpc`] |
-//! | watch keys | [`Client::watch`] |
-//! | renew or revoke a lease | [`Client::keep_alive`], [`Client::release_lease`] |
-//! | resume after a stream failure | [`Client::recover`] |
+//! | watch keys | [`ResumingWatch`], or [`Client::watch`] for a single stream |
+//! | keep a lease alive | [`Session`] |
+//! | hold a lock or win an election | [`KeyQueue`] |
+//! | copy keys to another cluster | [`Mirror`] |
+//! | retry a call on a generated stub | [`Client::recover`] |
 //! | use a generated stub | [`Client::channel`] and [`Client::request`] |
 //! | reach one endpoint, without authentication or retries | [`Connector`], [`StatusPage`] |
 
@@ -48,20 +50,33 @@ mod client;
 mod config;
 #[cfg_attr(madsim, path = "simulated_connector.rs")]
 mod connector;
+mod dial;
 mod error;
+mod key_queue;
 mod lease;
+mod mirror;
 #[cfg(not(madsim))]
 mod preface;
+mod prefix;
+mod resuming_watch;
+mod retry;
 mod rpc;
+mod session;
 mod status_page;
 mod watch;
 mod wire_error;
 
 pub use client::Client;
-pub use config::Config;
+pub use config::{Callback, Config, OpenChannel};
 pub use connector::Connector;
 pub use error::{ConfigError, DialError, DialErrorKind, Error, Result};
+pub use key_queue::KeyQueue;
+pub use mirror::{Mirror, MirrorError};
+pub use prefix::prefix_range;
+pub use resuming_watch::{ResumingWatch, cancel_reason};
+pub use retry::Retry;
 pub use rpc::Rpc;
+pub use session::Session;
 pub use status_page::StatusPage;
 pub use watch::Watch;
 pub use wire_error::{MemberProblem, WireError};

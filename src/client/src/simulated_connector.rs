@@ -1,7 +1,7 @@
 //! Replaces `connector.rs` in simulation builds, which have neither TLS nor real sockets.
 
 use crate::config::Config;
-use crate::error::{ConfigError, DialError, Error, Result};
+use crate::error::{ConfigError, DialError, DialErrorKind, Error, Result};
 use detcd_proto::Channel;
 use hyper::Response;
 use hyper::body::Bytes;
@@ -38,12 +38,15 @@ impl Connector {
     /// Opens a gRPC connection with [`Config::open_channel`].
     ///
     /// # Errors
-    /// Returns [`Error::Dial`] if `open_channel` is not set.
+    /// Returns [`Error::Dial`] if `open_channel` is not set, fails or exceeds the dial timeout.
     pub async fn channel(&self, config: &Config) -> Result<Channel> {
-        let open = config
-            .open_channel
-            .ok_or(DialError::other("real sockets are unavailable in a simulation"))?;
-        Ok(open(&self.address))
+        let Some(open) = &config.open_channel else {
+            return Err(DialError::other("real sockets are unavailable in a simulation").into());
+        };
+        match tokio::time::timeout(config.dial_timeout, open(&self.address)).await {
+            Ok(opened) => Ok(opened?),
+            Err(_) => Err(DialError::new(DialErrorKind::Timeout, "connection timed out").into()),
+        }
     }
 
     /// A stub for plain HTTP requests.

@@ -18,8 +18,8 @@ pub struct Watch {
 }
 
 impl Client {
-    /// Opens a watch, which fails when the member has no leader. To resume it, call
-    /// [`Client::reconnect`] and watch from the revision after the last event.
+    /// Opens a watch, which fails when the member has no leader. For a watch that survives
+    /// outages, use [`ResumingWatch`](crate::ResumingWatch).
     ///
     /// # Errors
     /// Returns `Error::Status` if the stream cannot be opened.
@@ -30,11 +30,8 @@ impl Client {
             .map(|()| RequestUnion::ProgressRequest(WatchProgressRequest {}));
         let requests = stream::iter([RequestUnion::CreateRequest(create)]).chain(progress);
 
-        let mut request =
-            self.request(requests.map(|request| WatchRequest { request_union: Some(request) }));
-        request
-            .metadata_mut()
-            .insert("hasleader", "true".parse().expect("header value should be ASCII"));
+        let requests = requests.map(|request| WatchRequest { request_union: Some(request) });
+        let request = self.request_requiring_leader(requests);
 
         let mut stub = WatchClient::new(self.channel()).max_decoding_message_size(usize::MAX);
         Ok(Watch { progress_requests, responses: stub.watch(request).await?.into_inner() })

@@ -62,12 +62,6 @@ impl WireError {
         }
         None
     }
-
-    /// Whether the token is stale. If so, the server applied nothing, and even a write is safe to
-    /// retry after reauthenticating.
-    pub fn is_stale_token(&self) -> bool {
-        matches!(self, WireError::Api(ApiError::InvalidAuthToken | ApiError::AuthOldRevision))
-    }
 }
 
 impl Pattern {
@@ -124,7 +118,7 @@ mod tests {
     #[test]
     fn parses_watch_cancel_reason() {
         let reason = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
-        assert!(WireError::parse(reason).is_some_and(|error| error.is_stale_token()));
+        assert_eq!(WireError::parse(reason), Some(WireError::Api(ApiError::InvalidAuthToken)));
     }
 
     #[test]

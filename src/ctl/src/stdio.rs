@@ -1,4 +1,5 @@
-//! Output helpers that exit quietly on a broken pipe, as in `detcdctl ... | head -1`.
+//! Output helpers that exit quietly when stdout is a broken pipe, as in `detcdctl ... | head -1`.
+//! A failure to write to stderr is ignored, because a lost diagnostic must not change the outcome.
 //!
 //! The macros here shadow those of `std`, which panic on a closed pipe. SIGPIPE stays ignored: its
 //! default action would also kill the process when a member closes a socket.
@@ -6,7 +7,7 @@
 use std::io::{ErrorKind, Write};
 
 /// The exit code that a shell reports for SIGPIPE (13), which is what terminates etcd's tools.
-const BROKEN_PIPE: i32 = 128 + 13;
+pub(crate) const BROKEN_PIPE: i32 = 128 + 13;
 
 pub(crate) fn write(mut stream: impl Write, bytes: &[u8]) {
     match stream.write_all(bytes).and_then(|()| stream.flush()) {
@@ -19,6 +20,10 @@ pub(crate) fn write(mut stream: impl Write, bytes: &[u8]) {
     }
 }
 
+pub(crate) fn write_diagnostic(bytes: &[u8]) {
+    drop(std::io::stderr().write_all(bytes));
+}
+
 macro_rules! print {
     ($($text:tt)+) => { $crate::stdio::write(std::io::stdout(), format!($($text)+).as_bytes()) };
 }
@@ -29,6 +34,6 @@ macro_rules! println {
 
 macro_rules! eprintln {
     ($($text:tt)+) => {
-        $crate::stdio::write(std::io::stderr(), (format!($($text)+) + "\n").as_bytes())
+        $crate::stdio::write_diagnostic((format!($($text)+) + "\n").as_bytes())
     };
 }

@@ -22,7 +22,7 @@ struct Background {
 impl Background {
     fn start(endpoints: &str, line: &str) -> Background {
         let mut command = detcdctl(endpoints);
-        command.arg("--command-timeout=30s").args(line.split(' ')).stdout(Stdio::piped());
+        command.args(line.split(' ')).stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();
 
         let output = BufReader::new(child.stdout.take().unwrap());
@@ -140,10 +140,9 @@ fn check_locks_and_elections_survive(fault: &str) {
     cluster.kill(1).unwrap();
     put(&urls[0], "there is a leader");
 
-    // No lease expires during this test, so the lock can only be released explicitly.
-    let holder = Background::start(&endpoints, "lock --ttl=600 jobs");
+    let holder = Background::start(&endpoints, "lock jobs");
     holder.next_line();
-    let waiter = Background::start(&endpoints, "lock --ttl=600 jobs echo entered");
+    let waiter = Background::start(&endpoints, "lock jobs echo entered");
     wait_for_keys(&urls[0], "jobs", 2);
 
     let leader = Background::start(&endpoints, "elect vote first");
@@ -155,6 +154,10 @@ fn check_locks_and_elections_survive(fault: &str) {
     put(&urls[1], "it has caught up");
     cluster.signal(0, fault).unwrap();
     put(&urls[1], "there is a leader again");
+
+    // The new leader has restarted the default TTL of 10 s, so only renewals keep both keys.
+    thread::sleep(Duration::from_secs(12));
+    assert_eq!(count_keys(&urls[1], "jobs"), 2);
     assert!(waiter.lines.try_recv().is_err(), "the lock has two holders");
 
     leader.stop();
@@ -235,7 +238,8 @@ fn lock_command_reports_lease_loss_and_child_termination() {
     // The program revokes the lock's lease, and outlives the next keep-alive.
     let revoke = "$CTL --endpoints=$URL lease revoke ${ETCD_LOCK_KEY#jobs/} && sleep 12";
     let lost = lock("--ttl=9", revoke);
-    assert!(lost.status.success() && lost.stderr.contains("the lock may be lost"), "{lost}");
+    assert!(lost.stderr.contains("the lock may be lost"), "{lost}");
+    assert_eq!(lost.status.code(), Some(1));
 }
 
 #[test]

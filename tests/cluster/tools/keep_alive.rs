@@ -5,14 +5,20 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::convert::Infallible;
+use std::sync::Arc;
 use tokio::net::TcpListener;
+use tokio::sync::mpsc;
 use tonic::Status;
 use tonic::body::Body;
 
 #[tokio::test]
 async fn clean_stream_end_is_an_outage_rather_than_a_lost_lease() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let config = Config::default().with_endpoint(&listener.local_addr().unwrap().to_string());
+    let (warnings, mut received) = mpsc::unbounded_channel();
+    let config = Config {
+        on_warning: Arc::new(move |warning| drop(warnings.send(warning.to_string()))),
+        ..Config::default().with_endpoint(&listener.local_addr().unwrap().to_string())
+    };
     tokio::spawn(async move {
         let (socket, _) = listener.accept().await.unwrap();
         let service =
@@ -22,6 +28,8 @@ async fn clean_stream_end_is_an_outage_rather_than_a_lost_lease() {
             .await
     });
 
+    // The renewal is retried until the command timeout.
     let error = Client::connect(config).await.unwrap().renew_lease(1).await.unwrap_err();
-    assert!(error.is_outage() && error.to_string().contains("without a response"), "{error}");
+    assert!(error.is_outage(), "{error}");
+    assert!(received.try_recv().unwrap().contains("without a response"));
 }

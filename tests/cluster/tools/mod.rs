@@ -3,9 +3,11 @@
 //! - [`failover`]: long-running commands whose member fails.
 //! - [`keep_alive`]: lease renewals that get no response.
 //! - [`learner_endpoints`]: endpoints that are learners.
+//! - [`scripts`]: exit codes, standard streams and mutual exclusion when something fails.
 //! - [`wal_dump`]: `detcdutl wal dump`.
 
 mod failover;
 mod keep_alive;
 mod learner_endpoints;
+mod scripts;
 mod wal_dump;

@@ -177,7 +177,10 @@ impl Backup {
             user: "root".into(),
             password: PASSWORDS[0].into(),
             command_timeout: COMMAND_TIMEOUT,
-            open_channel: Some(|it| http::channel(it.parse().expect("an address"), None)),
+            open_channel: Some(Arc::new(|address| {
+                let channel = http::channel(address.parse().expect("an address"), None);
+                Box::pin(async { Ok(channel) })
+            })),
             ..Config::default()
         };
 

@@ -128,7 +128,7 @@ async fn take_backup(path: &Path, options: &Options) -> Result<i64> {
     }
 
     let mut part = PartialFile::create(path)?;
-    snapshot::write(&client, &mut part).await?;
+    snapshot::Download::start(&client).await?.write(&mut part).await?;
     let mut checked = check(&mut client, part.path()).await?;
 
     // Behind a load balancer, another member may have sent the snapshot.
@@ -197,7 +197,7 @@ pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<Checked> {
         hashed.map_err(|error| prefixed("the backup cannot be restored", error))?;
 
     // The member hashes every record, which in a large store outlasts the default command timeout.
-    let response = client.read_within(HASH_TIMEOUT, HashKvRequest { revision }).await;
+    let response = client.call_within(HASH_TIMEOUT, HashKvRequest { revision }).await;
 
     // If the member has compacted since the backup, the hashes cover different histories.
     let has_compacted = match &response {

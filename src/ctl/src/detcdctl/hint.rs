@@ -5,13 +5,15 @@
 
 use crate::detcdctl::failure::cause::{Cause, FailedEndpoint};
 use crate::detcdctl::failure::{BAD_ARGUMENTS, BAD_FEATURE, BAD_INPUT, Failure};
+use crate::detcdctl::output::background::FLUSH_TIMEOUT;
 use crate::detcdctl::output::quoting::printable;
 use crate::detcdctl::probe::connect_failure::ConnectFailure;
 use crate::detcdctl::probe::metrics::Metrics;
 use crate::detcdctl::probe::recordings::ClientPorts;
 use crate::local_hint;
 use clap::Command;
-use detcd_client::{Client, Config, Connector, DialError, StatusPage};
+use detcd_client::{Client, Config, Connector, DialError, StatusPage, WireError};
+use detcd_env::log::print_last;
 use detcd_proto::etcdserverpb::StatusRequest;
 use futures::future::{join, join_all};
 use std::time::{Duration, Instant};
@@ -38,6 +40,12 @@ const ZERO_TIMEOUT: &str = "A --command-timeout of 0 expires immediately, so thi
 /// Prints etcdctl's error line, and the hint below it. `config` is `None` if the command has failed
 /// before it read its options.
 pub(crate) async fn report(failure: &Failure, config: Option<&Config>, root: &Command) {
+    // Exiting is how a script learns that its lock is lost, so a blocked stderr must not delay it.
+    if let Cause::Server(WireError::SessionExpired) = failure.cause {
+        let hint = failure.cause.fixed_hint().unwrap_or(DOCTOR);
+        return print_last(&format!("Error: {}\nHint: {hint}", failure.text), FLUSH_TIMEOUT);
+    }
+
     if !failure.text.is_empty() {
         eprintln!("Error: {}", failure.text);
     }

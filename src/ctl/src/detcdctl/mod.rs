@@ -18,6 +18,7 @@ mod list_flag;
 mod options;
 mod output;
 mod partial_file;
+mod password;
 mod probe;
 mod timeline;
 mod top;
@@ -26,13 +27,14 @@ use crate::version;
 use crate::{backups, command_line};
 use clap::{ArgMatches, Command, CommandFactory, FromArgMatches, Parser};
 use clap_complete::Shell;
+use commands::lease::Lease;
 use commands::snapshot::{self, Snapshot};
 use commands::{
     auth, check, cluster, endpoint, files, keys, lease, lock, mirror, txn, usage, watch,
 };
 use detcd_client::Config;
 use failure::{Failure, Result};
-use options::Options;
+use options::{NEVER, Options, or_never};
 use std::cell::OnceCell;
 use std::process::ExitCode;
 
@@ -116,7 +118,7 @@ enum Cli {
     Txn(txn::Txn),
     Watch(watch::Watch),
     #[command(subcommand)]
-    Lease(lease::Lease),
+    Lease(Lease),
     Compaction(keys::Compaction),
     Lock(lock::Lock),
     Elect(lock::Elect),
@@ -200,16 +202,23 @@ impl LazyOptions<'_> {
         Ok(options)
     }
 
-    /// The options of a command that runs until it is interrupted. etcdctl ignores the command
-    /// timeout in these commands, so scripts pass zero to mean "no limit". Here it still limits
-    /// individual steps, such as connecting, so zero is replaced with the default.
-    fn read_for_long_running_command(&self) -> Result<Options> {
+    /// Like `read`, for a command to which etcdctl applies no timeout. Its requests are limited
+    /// only by an explicit `--command-timeout`, and 0 means "no limit".
+    fn read_untimed(&self) -> Result<Options> {
         let mut options = Options::read(self.matches)?;
-        if options.client.command_timeout.is_zero() {
-            options.client.command_timeout = Config::default().command_timeout;
-        }
+        options.connect_timeout = or_never(options.connect_timeout);
+        options.client.command_timeout =
+            if options.limits_long_commands { options.connect_timeout } else { NEVER };
 
         self.config.get_or_init(|| options.client.clone());
+        Ok(options)
+    }
+
+    /// Like `read_untimed`, for a command that runs until it is interrupted. By default, it also
+    /// waits for a cluster that is down when it starts.
+    fn read_for_long_running_command(&self) -> Result<Options> {
+        let mut options = self.read_untimed()?;
+        options.connect_timeout = options.client.command_timeout;
         Ok(options)
     }
 }
@@ -220,12 +229,12 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, config: &OnceCell<Config>) -> 
         Cli::Get(args) => keys::get(args, &options.read()?).await,
         Cli::Put(args) => keys::put(args, &options.read()?).await,
         Cli::Del(args) => keys::del(args, &options.read()?).await,
-        Cli::Txn(args) => txn::txn(args, &options.read()?).await,
+        Cli::Txn(args) => txn::txn(args, &options.read_untimed()?).await,
         Cli::Watch(args) => watch::watch(args, &options.read_for_long_running_command()?).await,
-        Cli::Lease(args @ lease::Lease::KeepAlive { .. }) => {
-            lease::run(args, &options.read_for_long_running_command()?).await
+        Cli::Lease(args @ (Lease::Grant { .. } | Lease::Revoke { .. })) => {
+            lease::run(args, &options.read()?).await
         }
-        Cli::Lease(args) => lease::run(args, &options.read()?).await,
+        Cli::Lease(args) => lease::run(args, &options.read_untimed()?).await,
         Cli::Compaction(args) => keys::compaction(args, &options.read()?).await,
         Cli::Lock(args) => lock::lock(args, &options.read_for_long_running_command()?).await,
         Cli::Elect(args) => lock::elect(args, &options.read_for_long_running_command()?).await,
@@ -236,9 +245,9 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, config: &OnceCell<Config>) -> 
         Cli::MoveLeader(args) => cluster::move_leader(args, &options.read()?).await,
         Cli::Downgrade(args) => cluster::downgrade(args, &options.read()?).await,
         Cli::Auth(args) => auth::authentication(args, &options.read()?).await,
-        Cli::User(args) => auth::user(args, &options.read()?).await,
-        Cli::Role(args) => auth::role(args, &options.read()?).await,
-        Cli::Check(args) => check::check(args, &options.read()?).await,
+        Cli::User(args) => auth::user(args, &options.read_untimed()?).await,
+        Cli::Role(args) => auth::role(args, &options.read_untimed()?).await,
+        Cli::Check(args) => check::check(args, &options.read_untimed()?).await,
         Cli::MakeMirror(args) => {
             mirror::mirror(args, &options.read_for_long_running_command()?).await
         }

@@ -3,9 +3,11 @@
 
 use crate::command_line::go_style;
 use crate::detcdctl::failure::cause::BadArgument;
-use crate::detcdctl::failure::{BAD_FEATURE, Failure, Result};
+use crate::detcdctl::failure::{BAD_FEATURE, Failure, Result, with_timeout};
 use crate::detcdctl::list_flag;
+use crate::detcdctl::output::background::BackgroundWriter;
 use crate::detcdctl::output::{Format, Output};
+use crate::detcdctl::password::ask_password;
 use clap::error::ContextKind;
 use clap::parser::ValueSource;
 use clap::{
@@ -16,6 +18,7 @@ use detcd_config::duration;
 use detcd_config::go_syntax::{parse_bool, parse_int};
 use std::env;
 use std::error::Error;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The items of one occurrence of a list flag. The alias keeps clap from parsing them separately.
@@ -109,8 +112,8 @@ fn size(text: &str) -> std::result::Result<usize, &'static str> {
 
 const COMMAND_TIMEOUT: &str = "5s";
 
-/// Stands in for a dial or keepalive timeout of 0, which in etcdctl turns the timeout off.
-const NEVER: Duration = Duration::from_secs(365 * 24 * 3600);
+/// Stands in for a timeout that is disabled.
+pub(crate) const NEVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Options whose values `--debug` does not print.
 const SECRETS: [&str; 3] = ["user", "password", "auth_jwt_token"];
@@ -136,11 +139,27 @@ pub(crate) struct Options {
     /// Whether the command timeout was set explicitly, in which case it also applies to
     /// long-running commands.
     pub(crate) limits_long_commands: bool,
+    /// The limit for [`Options::connect`], which remains when requests have no timeout.
+    pub(crate) connect_timeout: Duration,
+    debug: bool,
 }
 
 impl Options {
     pub(crate) async fn connect(&self) -> Result<Client> {
-        Ok(Client::connect(self.client.clone()).await?)
+        let connecting = async { Ok(Client::connect(self.client.clone()).await?) };
+        with_timeout(self.connect_timeout, connecting).await
+    }
+
+    /// The settings for a client that renews a lease, and therefore must not wait for `stderr`.
+    pub(crate) fn session_config(&self, stderr: &BackgroundWriter) -> Config {
+        let mut config = self.client.clone();
+        let warnings = stderr.clone();
+        config.on_warning = Arc::new(move |line| warnings.write(format!("Warning: {line}\n")));
+        if self.debug {
+            let dials = stderr.clone();
+            config.on_dial = Arc::new(move |line| dials.write(format!("{line}\n")));
+        }
+        config
     }
 
     pub(crate) async fn connect_to(&self, endpoint: &str) -> Result<Client> {
@@ -183,10 +202,12 @@ impl Options {
             dial_timeout: or_never(flags.dial_timeout),
             keepalive_time: or_never(flags.keepalive_time),
             keepalive_timeout: or_never(flags.keepalive_timeout),
-            on_warning: |line| eprintln!("Warning: {line}"),
-            on_dial: if flags.debug { |line| eprintln!("{line}") } else { |_| {} },
+            on_warning: Arc::new(|line| eprintln!("Warning: {line}")),
             ..Config::default()
         };
+        if flags.debug {
+            client.on_dial = Arc::new(|line| eprintln!("{line}"));
+        }
         if flags.max_request_bytes != 0 {
             client.max_request_bytes = flags.max_request_bytes;
         }
@@ -196,7 +217,13 @@ impl Options {
         (client.user, client.password) = split_user(flags.user, flags.password, "Password: ")?;
 
         let output = Output { format: Format::parse(&flags.write_out)?, hex: flags.hex };
-        Ok(Options { client, output, limits_long_commands: is_given(matches, "command_timeout") })
+        Ok(Options {
+            client,
+            output,
+            limits_long_commands: is_given(matches, "command_timeout"),
+            connect_timeout: flags.command_timeout,
+            debug: flags.debug,
+        })
     }
 }
 
@@ -218,7 +245,7 @@ fn file_path(flag: &str, path: Option<String>) -> Result<String> {
     Ok(path.unwrap_or_default())
 }
 
-fn or_never(timeout: Duration) -> Duration {
+pub(crate) fn or_never(timeout: Duration) -> Duration {
     if timeout.is_zero() { NEVER } else { timeout }
 }
 
@@ -299,7 +326,7 @@ pub(crate) fn split_user(user: String, password: String, prompt: &str) -> Result
     }
     match user.split_once(':') {
         Some((name, password)) => Ok((name.to_string(), password.to_string())),
-        None => match rpassword::prompt_password(prompt) {
+        None => match ask_password(prompt) {
             Ok(password) => Ok((user, password)),
             Err(error) => Err(Failure::of(format!("cannot prompt for the password: {error}"))
                 .with_bad_argument(BadArgument::NoTerminalForLogin)),

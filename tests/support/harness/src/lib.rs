@@ -12,6 +12,8 @@
 //! | send an HTTP request | [`http`] |
 //! | send and receive raw HTTP/2 frames | [`http2`] |
 //! | send gRPC messages as raw bytes | [`grpc`] |
+//! | cut, reset or refuse a client's request | [`faulty_proxy`] |
+//! | give a program an unusable stdout or stderr | [`pipes`] |
 //! | report that a test can't run on this machine | [`skip()`] |
 //!
 //! ```no_run
@@ -33,10 +35,12 @@
 
 pub mod certificates;
 pub mod faults;
+pub mod faulty_proxy;
 pub mod forwarder;
 pub mod grpc;
 pub mod http;
 pub mod http2;
+pub mod pipes;
 pub mod simulator;
 pub mod terminal;
 pub mod transcript;

@@ -6,6 +6,7 @@ use crate::detcdctl::failure::cause::{BadArgument, Cause};
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{Format, lines};
+use crate::detcdctl::password::ask_password;
 use crate::help::{KEY, RANGE_END, examples, positionals};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -195,7 +196,7 @@ pub(crate) async fn authentication(args: Auth, options: &Options) -> Result<()> 
             let [] = exactly(words, "auth status command does not accept any arguments")?;
             options.output.reject(&UNSUPPORTED_FORMATS)?;
             let mut client = options.connect().await?;
-            let response = client.call_without_failover(AuthStatusRequest {}).await?;
+            let response = client.call(AuthStatusRequest {}).await?;
 
             let text = format!(
                 "Authentication Status: {}\nAuthRevision: {}\n",
@@ -242,7 +243,7 @@ pub(crate) fn new_password(user: &str, from_terminal: bool) -> Result<String> {
 }
 
 fn prompt_password(prompt: String) -> Result<String> {
-    rpassword::prompt_password(prompt).map_err(|error| {
+    ask_password(&prompt).map_err(|error| {
         Failure::usage(format!("failed to ask password: {error}"))
             .with_bad_argument(BadArgument::NoTerminalForNewPassword)
     })
@@ -301,8 +302,7 @@ pub(crate) async fn user(args: User, options: &Options) -> Result<()> {
         }
         User::List { words } => {
             let [] = exactly(words, "user list command requires no arguments")?;
-            let response =
-                options.connect().await?.call_without_failover(AuthUserListRequest {}).await?;
+            let response = options.call(AuthUserListRequest {}).await?;
             options.output.print(
                 "AuthUserListResponse",
                 &response,
@@ -348,7 +348,7 @@ fn only_name(words: Vec<String>, noun: &str, verb: &str) -> Result<String> {
 /// Runs `user get`. `with_roles` (`--detail`) also prints the permissions of each role.
 async fn get_user(name: String, with_roles: bool, options: &Options) -> Result<()> {
     let mut client = options.connect().await?;
-    let response = client.call_without_failover(AuthUserGetRequest { name: name.clone() }).await?;
+    let response = client.call(AuthUserGetRequest { name: name.clone() }).await?;
     if !with_roles {
         let roles = response.roles.iter().map(|role| format!(" {role}")).collect::<String>();
         let text = format!("User: {name}\nRoles:{roles}\n");
@@ -359,8 +359,7 @@ async fn get_user(name: String, with_roles: bool, options: &Options) -> Result<(
     println!("User: {name}");
     for role in response.roles {
         print!("\n");
-        let response =
-            client.call_without_failover(AuthRoleGetRequest { role: role.clone() }).await?;
+        let response = client.call(AuthRoleGetRequest { role: role.clone() }).await?;
         print_role(options, &role, &response);
     }
     Ok(())
@@ -412,13 +411,12 @@ pub(crate) async fn role(args: Role, options: &Options) -> Result<()> {
         Role::Get { words } => {
             let role = only_name(words, "role", "get")?;
             let request = AuthRoleGetRequest { role: role.clone() };
-            let response = options.connect().await?.call_without_failover(request).await?;
+            let response = options.call(request).await?;
             print_role(options, &role, &response);
         }
         Role::List { words } => {
             let [] = exactly(words, "role list command requires no arguments")?;
-            let response =
-                options.connect().await?.call_without_failover(AuthRoleListRequest {}).await?;
+            let response = options.call(AuthRoleListRequest {}).await?;
             options.output.print(
                 "AuthRoleListResponse",
                 &response,

@@ -10,7 +10,7 @@ use crate::detcdctl::output::fields::Fields;
 use crate::detcdctl::output::{Format, json};
 use crate::help::examples;
 use clap::{Args, Subcommand};
-use detcd_client::{Client, Rpc};
+use detcd_client::{Client, ConfigError, Rpc};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, HashKvRequest, MemberListRequest,
@@ -71,6 +71,9 @@ pub(crate) enum Alarm {
 
 /// The endpoints to query: `--endpoints`, or every member with `--cluster`.
 async fn addresses(cluster: bool, options: &Options) -> Result<Vec<String>> {
+    if options.client.endpoints.is_empty() {
+        return Err(Failure::of(ConfigError::NoEndpoint).because(Cause::Usage));
+    }
     if !cluster {
         return Ok(options.client.endpoints.clone());
     }

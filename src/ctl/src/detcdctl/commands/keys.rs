@@ -2,19 +2,18 @@
 
 use crate::detcdctl::args::{bytes, exactly, lossy, parse_decimal, parse_lease_id};
 use crate::detcdctl::failure::cause::{BadArgument, Cause};
-use crate::detcdctl::failure::{BAD_FEATURE, Failure, Result};
+use crate::detcdctl::failure::{BAD_FEATURE, Failure, Result, with_timeout};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::simple::BytesFormatter;
-use crate::detcdctl::output::{Format, Output};
+use crate::detcdctl::output::{Format, Output, print};
 use crate::help::{KEY, RANGE_END, examples, positionals};
 use bytes::Bytes;
 use clap::Args;
-use detcd_client::Client;
+use detcd_client::{Client, Retry, prefix_range};
 use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use detcd_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
 };
-use detcd_proto::prefix_end;
 use std::io::Read;
 use std::time::Duration;
 
@@ -142,11 +141,6 @@ pub(crate) struct Compaction {
     physical: bool,
 }
 
-/// The range of all keys that begin with `prefix`, as (key, end). An empty prefix means all keys.
-pub(crate) fn prefix_range(prefix: &Bytes) -> (Bytes, Bytes) {
-    if prefix.is_empty() { (UNBOUNDED, UNBOUNDED) } else { (prefix.clone(), prefix_end(prefix)) }
-}
-
 /// The (key, end) range selected by the arguments and `--prefix` or `--from-key`.
 fn range(words: &[Bytes], prefix: bool, from_key: bool) -> Result<(Bytes, Bytes)> {
     if words.len() > 1 && (prefix || from_key) {
@@ -260,7 +254,7 @@ pub(crate) async fn get(args: Get, options: &Options) -> Result<()> {
 
     let mut client = options.connect().await?;
     let response = if args.stream {
-        streamed(&mut client, request).await?
+        with_timeout(options.client.command_timeout, streamed(&mut client, request)).await?
     } else {
         client.call(request).await?
     };
@@ -269,12 +263,16 @@ pub(crate) async fn get(args: Get, options: &Options) -> Result<()> {
 }
 
 pub(crate) fn print_range(output: Output, response: &RangeResponse, values_only: bool) {
-    output.print(
+    print(&render_range(output, response, values_only));
+}
+
+pub(crate) fn render_range(output: Output, response: &RangeResponse, values_only: bool) -> Vec<u8> {
+    output.render(
         "RangeResponse",
         response,
         || range_text(output, response, values_only),
         |fields| fields.range(response),
-    );
+    )
 }
 
 fn range_text(output: Output, response: &RangeResponse, values_only: bool) -> Vec<u8> {
@@ -285,13 +283,11 @@ fn range_text(output: Output, response: &RangeResponse, values_only: bool) -> Ve
 
 /// Reads a range with the RangeStream RPC and merges the chunks into one response.
 async fn streamed(client: &mut Client, request: RangeRequest) -> Result<RangeResponse> {
+    let mut retry = Retry::at_most_once();
     let mut chunks = loop {
-        let error = match client.kv().range_stream(client.request(request.clone())).await {
+        match client.kv().range_stream(client.request(request.clone())).await {
             Ok(response) => break response.into_inner(),
-            Err(status) => detcd_client::Error::from(status),
-        };
-        if !client.fail_over_from_learner(&error).await {
-            return Err(error.into());
+            Err(status) => client.recover(&mut retry, status.into()).await?,
         }
     };
 

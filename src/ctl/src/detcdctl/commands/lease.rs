@@ -2,16 +2,20 @@
 
 use crate::detcdctl::args::{exactly, parse_decimal, parse_lease_id};
 use crate::detcdctl::failure::cause::BadArgument;
-use crate::detcdctl::failure::{BAD_CONNECTION, Failure, Result};
-use crate::detcdctl::options::Options;
+use crate::detcdctl::failure::{BAD_CONNECTION, ERROR, Failure, Result};
+use crate::detcdctl::options::{NEVER, Options};
+use crate::detcdctl::output::background::BackgroundWriter;
 use crate::detcdctl::output::{Format, Output, json, print};
 use crate::help::{examples, positionals};
 use clap::Subcommand;
+use detcd_client::{Client, Config, Error, Session};
 use detcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
 };
 use detcd_proto::{LeaseId, to_status};
+use futures::future::join;
+use std::time::Duration;
 
 /// Manage leases, which delete their keys on expiry.
 #[derive(Subcommand)]
@@ -63,8 +67,16 @@ fn id(words: Vec<String>, missing: &str) -> Result<i64> {
 
 /// Gives an error the exit code for a bad connection, as etcdctl does for any failure of `lease
 /// timetolive`, `list` and `keep-alive --once`.
-fn bad_connection(error: detcd_client::Error) -> Failure {
+fn bad_connection(error: Error) -> Failure {
     Failure::from(error).with_code(BAD_CONNECTION)
+}
+
+/// Adds etcdctl's context to a failed request. An invalid option or a failed login gets none.
+fn failed_to(verb: &str, failure: Failure) -> Failure {
+    if failure.code != ERROR {
+        return failure;
+    }
+    failure.with_context(&format!("failed to {verb} lease ({{}})"))
 }
 
 /// A JSON object with the fields of the header at its top level, as etcdctl prints for leases.
@@ -89,11 +101,8 @@ pub(crate) async fn run(args: Lease, options: &Options) -> Result<()> {
 async fn grant(words: Vec<String>, options: &Options) -> Result<()> {
     let [ttl] = exactly(words, "lease grant command needs TTL argument")?;
     let ttl = parse_decimal(&ttl).map_err(|error| Failure::usage(format!("bad TTL ({error})")))?;
-    let mut client = options.connect().await?;
-    let request = LeaseGrantRequest { ttl, id: 0 };
-    let response = client.call(request).await;
-    let response = response
-        .map_err(|error| Failure::from(error).with_context("failed to grant lease ({})"))?;
+    let response = options.call(LeaseGrantRequest { ttl, id: 0 }).await;
+    let response = response.map_err(|failure| failed_to("grant", failure))?;
 
     if options.output.format == Format::Json {
         let fields = [
@@ -121,10 +130,8 @@ async fn grant(words: Vec<String>, options: &Options) -> Result<()> {
 
 async fn revoke(words: Vec<String>, options: &Options) -> Result<()> {
     let id = id(words, "lease revoke command needs 1 argument")?;
-    let mut client = options.connect().await?;
-    let response = client.call(LeaseRevokeRequest { id }).await;
-    let response = response
-        .map_err(|error| Failure::from(error).with_context("failed to revoke lease ({})"))?;
+    let response = options.call(LeaseRevokeRequest { id }).await;
+    let response = response.map_err(|failure| failed_to("revoke", failure))?;
 
     let text = format!("lease {:016x} revoked\n", LeaseId(id));
     options.output.print(
@@ -225,32 +232,57 @@ async fn list(options: &Options) -> Result<()> {
 async fn keep_alive(words: Vec<String>, once: bool, options: &Options) -> Result<()> {
     let id = id(words, "lease keep-alive command needs lease ID as argument")?;
     let output = options.output;
-    let mut client = options.connect().await?;
-
     if once {
+        let mut client = options.connect().await?;
         let Some(response) = client.renew_lease(id).await.map_err(bad_connection)? else {
             return Err(bad_connection(to_status(detcd_proto::Error::LeaseNotFound).into()));
         };
-        print_renewal(output, &response);
+        print(&render_renewal(output, &response));
         return Ok(());
     }
 
-    client.keep_alive(id, |response| print_renewal(output, response)).await;
-    if output.format == Format::Simple {
-        println!("lease {:016x} expired or revoked.", LeaseId(id));
+    let stdout = BackgroundWriter::stdout();
+    let stderr = BackgroundWriter::stderr();
+    let first_timeout = first_renewal_timeout(options.client.dial_timeout);
+    let config = Config { command_timeout: first_timeout, ..options.session_config(&stderr) };
+    match Client::connect(config).await {
+        Ok(client) => {
+            let mut session = Session::resume(client, id, first_timeout);
+            while let Some(response) = session.next_renewal().await {
+                stdout.write(render_renewal(output, &response));
+            }
+        }
+        // As in etcdctl, a lease that cannot be renewed in time counts as expired.
+        Err(Error::Timeout) => {}
+        Err(error) => return Err(error.into()),
     }
+
+    if output.format == Format::Simple {
+        stdout.write(format!("lease {:016x} expired or revoked.\n", LeaseId(id)));
+    }
+    join(stdout.flush(), stderr.flush()).await;
     Ok(())
 }
 
-fn print_renewal(output: Output, response: &LeaseKeepAliveResponse) {
+/// How long to wait for the first renewal, before which the TTL is unknown. The rule is that of
+/// clientv3's `NewLease`.
+fn first_renewal_timeout(dial_timeout: Duration) -> Duration {
+    if dial_timeout == NEVER {
+        Duration::from_secs(5)
+    } else {
+        dial_timeout + Duration::from_secs(1)
+    }
+}
+
+fn render_renewal(output: Output, response: &LeaseKeepAliveResponse) -> Vec<u8> {
     if output.format == Format::Json {
         let fields = [("ID", response.id.to_string()), ("TTL", response.ttl.to_string())];
-        return print(flat_json(response.header.as_ref(), &fields).as_bytes());
+        return flat_json(response.header.as_ref(), &fields).into_bytes();
     }
 
     let text =
         format!("lease {:016x} keepalived with TTL({})\n", LeaseId(response.id), response.ttl);
-    output.print(
+    output.render(
         "LeaseKeepAliveResponse",
         response,
         || text,
@@ -259,5 +291,5 @@ fn print_renewal(output: Output, response: &LeaseKeepAliveResponse) {
             fields.lease("ID", response.id);
             fields.line("TTL", response.ttl);
         },
-    );
+    )
 }

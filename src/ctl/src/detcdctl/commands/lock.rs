@@ -1,27 +1,26 @@
 //! `lock` and `elect`: hold a distributed lock or leadership for as long as the command runs.
 
 use crate::detcdctl::args::{bytes, lossy};
-use crate::detcdctl::commands::key_queue::KeyQueue;
-use crate::detcdctl::commands::keys::print_range;
+use crate::detcdctl::commands::keys::{print_range, render_range};
 use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::Output;
+use crate::detcdctl::output::background::BackgroundWriter;
 use crate::help::{examples, positionals};
 use bytes::Bytes;
 use clap::Args;
-use detcd_client::{Client, Error, WireError};
-use detcd_proto::etcdserverpb::{LeaseGrantRequest, RangeResponse};
-use std::convert::Infallible;
+use detcd_client::{Client, KeyQueue, Session, WireError};
+use detcd_proto::etcdserverpb::RangeResponse;
+use std::ffi::OsStr;
+use std::future::pending;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::pin::pin;
-use std::process::ExitStatus;
-use std::sync::Arc;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::Notify;
-use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 /// The lease TTL in seconds for an election candidate, or for a lock with `--ttl=0`. If this
 /// process dies, its leadership or lock persists for up to this long.
@@ -92,100 +91,77 @@ impl StopSignals {
     }
 }
 
-/// A lease that is renewed while this process runs.
-struct Session {
+/// A process that waits for or holds a lock, or the leadership of an election.
+struct Contender {
     client: Client,
-    lease: i64,
-    ttl: Duration,
-    /// The lease renewal task, which exits when a member reports that the lease is gone.
-    renewal: JoinHandle<()>,
-    /// Notified after each renewal.
-    renewed: Arc<Notify>,
+    session: Session,
+    signals: StopSignals,
+    stderr: BackgroundWriter,
 }
 
-impl Session {
+impl Contender {
     /// Connects, and gets a lease of `ttl` seconds.
-    async fn begin(options: &Options, ttl: i64) -> Result<Session> {
-        let mut client = options.connect().await?;
-
-        // Retrying is safe: if a failed attempt was applied anyway, its lease has no keys and
-        // simply expires.
-        let grant = async |client: &mut Client| client.call(LeaseGrantRequest { ttl, id: 0 }).await;
-        let granted = with_failover(&mut client, grant).await?;
-        let lease = granted.id;
-        let ttl = Duration::from_secs(granted.ttl.unsigned_abs());
-
-        let renewed = Arc::new(Notify::new());
-        let renewal = tokio::spawn({
-            let mut client = client.clone();
-            let renewed = renewed.clone();
-            async move { client.keep_alive(lease, |_| renewed.notify_one()).await }
-        });
-        Ok(Session { client, lease, ttl, renewal, renewed })
+    async fn start(options: &Options, ttl: i64) -> Result<Contender> {
+        let stderr = BackgroundWriter::stderr();
+        let mut client = Client::connect(options.session_config(&stderr)).await?;
+        let session = Session::grant(&mut client, ttl).await?;
+        Ok(Contender { client, session, signals: StopSignals::listen(), stderr })
     }
 
     /// Waits until this process holds the lock or wins the election `name`, and returns the range
     /// response for its key. Fails with the message `expired` if the lease expires first.
     async fn acquire(&mut self, name: &[u8], value: Bytes, expired: &str) -> Result<RangeResponse> {
         let queue = KeyQueue::new(name);
-        let lease = self.lease;
-
-        let join = async |client: &mut Client| queue.join(client, lease, value.clone()).await;
-        let key = with_failover(&mut self.client, join).await?;
-
-        let wait = async |client: &mut Client| queue.wait_until_first(client, &key).await;
-        with_failover(&mut self.client, wait).await?.ok_or_else(|| session_expired(expired))
+        let acquiring = queue.acquire(&mut self.client, &mut self.session, value);
+        let held = self.signals.unless_stopped(acquiring).await.ok_or_else(canceled)??;
+        held.ok_or_else(|| session_expired(expired))
     }
 
-    /// Completes when the lease is gone or no renewal has succeeded for a full TTL, by which time
-    /// another client may hold the lock.
-    async fn lost(&mut self) {
-        loop {
-            let has_renewed = tokio::select! {
-                biased;
-                _ = &mut self.renewal => false,
-                renewed = timeout(self.ttl, self.renewed.notified()) => renewed.is_ok(),
-            };
-            if !has_renewed {
-                return;
-            }
+    /// Prints the key in `held`, and holds it until SIGINT or SIGTERM. If the session is lost,
+    /// fails with the message `expired`, without any cleanup that would delay the exit.
+    async fn hold(mut self, held: &RangeResponse, output: Output, expired: &str) -> Result<()> {
+        let stdout = BackgroundWriter::stdout();
+        stdout.write(render_range(output, held, false));
+
+        if self.signals.unless_stopped(self.session.lost()).await.is_some() {
+            return Err(session_expired(expired));
         }
+        stdout.flush().await;
+        self.release(Ok(()), expired).await
     }
 
-    /// Revokes the lease, deleting its key, so that the next holder need not wait for it to expire.
-    async fn finish(mut self, options: &Options) {
-        self.renewal.abort();
-
-        let limit = options.client.command_timeout;
-        let released = timeout(limit, self.client.release_lease(self.lease)).await;
-        if let Err(error) = released.unwrap_or(Err(Error::Timeout)) {
-            eprintln!(
-                "Warning: failed to revoke the lease ({error}); other clients must wait for it to \
-                 expire"
-            );
+    /// Runs `program` to completion. As in etcdctl, it keeps running if the lock is lost, since
+    /// killing it midway could be worse.
+    async fn supervise(&mut self, program: &[Bytes], held: &RangeResponse) -> Result<()> {
+        let mut running = pin!(run(program, held));
+        tokio::select! {
+            biased;
+            outcome = &mut running => return outcome,
+            () = self.session.lost() => {}
         }
-    }
-}
 
-/// Retries `attempt` indefinitely after outages and stale tokens.
-async fn with_failover<T>(
-    client: &mut Client,
-    mut attempt: impl AsyncFnMut(&mut Client) -> detcd_client::Result<T>,
-) -> Result<T> {
-    let mut has_warned = false;
-    loop {
-        let error = match attempt(client).await {
-            Ok(result) => return Ok(result),
-            Err(error) => error,
+        self.stderr.write("Warning: the lease was not renewed in time, so the lock may be lost\n");
+        running.await
+    }
+
+    /// Revokes the lease, so that the next holder need not wait for it to expire. Returns `outcome`
+    /// if that is a failure. Otherwise, succeeds only if the lease lasted until now.
+    async fn release(mut self, outcome: Result<()>, expired: &str) -> Result<()> {
+        // Another signal stops the wait for an unavailable cluster, unless it is merely a duplicate
+        // of the first, such as `timeout` sends.
+        let interrupted = async {
+            sleep(Duration::from_secs(1)).await;
+            StopSignals::listen().unless_stopped(pending::<()>()).await
         };
+        let released = tokio::select! {
+            biased;
+            released = self.session.release(&mut self.client) => released.map_err(Failure::from),
+            _ = interrupted => Err(canceled()),
+        };
+        self.stderr.flush().await;
 
-        if error.is_outage() && !has_warned {
-            eprintln!("Warning: {error}; retrying");
-            has_warned = true;
-        }
-        if !client.recover(&error).await {
-            return Err(error.into());
-        }
+        outcome?;
+        if released? { Ok(()) } else { Err(session_expired(expired)) }
     }
 }
 
@@ -193,71 +169,46 @@ fn session_expired(text: &str) -> Failure {
     Failure::of(text).because(Cause::Server(WireError::SessionExpired))
 }
 
-/// The failure for a command that was stopped while still waiting in the queue.
+/// The failure for a command that was stopped while it was waiting.
 fn canceled() -> Failure {
     Failure::of("context canceled").explained()
 }
 
 pub(crate) async fn lock(args: Lock, options: &Options) -> Result<()> {
-    let mut words = args.words.into_iter();
-    let Some(name) = words.next() else {
+    const EXPIRED: &str = "session expired";
+
+    let Some((name, program)) = args.words.split_first() else {
         let text = "lock takes a lock name argument and an optional command to execute";
         return Err(Failure::usage(text));
     };
     options.output.reject_table()?;
-    let program: Vec<String> = words.map(|word| lossy(&word)).collect();
     let ttl = if args.ttl > 0 { args.ttl } else { DEFAULT_TTL };
 
-    let mut session = Session::begin(options, ttl).await?;
-    let outcome = hold_lock(&mut session, &name, &program, options.output).await;
-    session.finish(options).await;
-    outcome
-}
-
-/// Waits for the lock, and holds it while `program` runs. Without a program, it prints the lock's
-/// key, and holds it until SIGINT or SIGTERM.
-async fn hold_lock(
-    session: &mut Session,
-    name: &[u8],
-    program: &[String],
-    output: Output,
-) -> Result<()> {
-    let mut signals = StopSignals::listen();
-    let acquiring = session.acquire(name, Bytes::new(), "mutex: session is expired");
-    let held = signals.unless_stopped(acquiring).await.ok_or_else(canceled)??;
-
-    if program.is_empty() {
-        print_range(output, &held, false);
-        return match signals.unless_stopped(session.lost()).await {
-            Some(()) => Err(session_expired("session expired")),
-            None => Ok(()),
-        };
-    }
-
-    // As in etcdctl, the program keeps running if the lock is lost, since killing it midway could
-    // be worse.
-    let mut running = pin!(run(program, &held));
-    tokio::select! {
-        biased;
-        outcome = &mut running => outcome,
-        () = session.lost() => {
-            eprintln!("Warning: the lease was not renewed in time, so the lock may be lost");
-            running.await
+    let mut contender = Contender::start(options, ttl).await?;
+    let outcome = match contender.acquire(name, Bytes::new(), "mutex: session is expired").await {
+        Ok(held) if program.is_empty() => {
+            return contender.hold(&held, options.output, EXPIRED).await;
         }
-    }
+        Ok(held) => contender.supervise(program, &held).await,
+        Err(failure) => Err(failure),
+    };
+    contender.release(outcome, EXPIRED).await
 }
 
 /// Runs a program with the lock key from `held` in its environment, and propagates its exit code.
-async fn run(program: &[String], held: &RangeResponse) -> Result<()> {
+/// As in etcdctl, the program gets no input, which may belong to a loop in the calling script.
+async fn run(program: &[Bytes], held: &RangeResponse) -> Result<()> {
     let revision = held.header.unwrap_or_default().revision;
-    let status = tokio::process::Command::new(&program[0])
-        .args(&program[1..])
-        .env("ETCD_LOCK_KEY", lossy(&held.kvs[0].key))
+    let status = tokio::process::Command::new(OsStr::from_bytes(&program[0]))
+        .args(program[1..].iter().map(|word| OsStr::from_bytes(word)))
+        .env("ETCD_LOCK_KEY", OsStr::from_bytes(&held.kvs[0].key))
         .env("ETCD_LOCK_REV", revision.to_string())
+        .stdin(Stdio::null())
         .status()
         .await;
-    let status = status
-        .map_err(|error| Failure::of(format!("{}: {error}", program[0])).because(Cause::Program))?;
+    let status = status.map_err(|error| {
+        Failure::of(format!("{}: {error}", lossy(&program[0]))).because(Cause::Program)
+    })?;
     if status.success() {
         return Ok(());
     }
@@ -267,17 +218,21 @@ async fn run(program: &[String], held: &RangeResponse) -> Result<()> {
 }
 
 /// Describes how a program exited, using Go's wording for common signals.
-fn describe_exit(status: ExitStatus) -> String {
+pub(super) fn describe_exit(status: ExitStatus) -> String {
     match status.signal() {
         None => format!("exit status {}", status.code().unwrap_or_default()),
+        Some(1) => "signal: hangup".to_string(),
         Some(2) => "signal: interrupt".to_string(),
         Some(9) => "signal: killed".to_string(),
+        Some(13) => "signal: broken pipe".to_string(),
         Some(15) => "signal: terminated".to_string(),
         Some(number) => format!("signal: {number}"),
     }
 }
 
 pub(crate) async fn elect(args: Elect, options: &Options) -> Result<()> {
+    const EXPIRED: &str = "elect: session expired";
+
     let proposal = match &args.words[..] {
         [_name] if args.listen => None,
         [_name] => return Err(Failure::usage("no proposal argument but -l not set")),
@@ -288,53 +243,25 @@ pub(crate) async fn elect(args: Elect, options: &Options) -> Result<()> {
             return Err(Failure::usage(text));
         }
     };
-    let name = args.words[0].clone();
+    let name = &args.words[0];
     options.output.reject_table()?;
+    let Some(value) = proposal else { return observe(name, options).await };
 
-    let Some(value) = proposal else {
-        let client = options.connect().await?;
-        let observing = observe(client, &name, options.output);
-        return match StopSignals::listen().unless_stopped(observing).await {
-            Some(Err(failure)) => Err(failure),
-            None => Ok(()),
-        };
-    };
-
-    let mut session = Session::begin(options, DEFAULT_TTL).await?;
-    let outcome = campaign(&mut session, &name, value, options.output).await;
-    session.finish(options).await;
-    outcome
-}
-
-/// Runs `elect --listen`: prints the key and value of each leader, once.
-async fn observe(mut client: Client, name: &[u8], output: Output) -> Result<Infallible> {
-    let queue = KeyQueue::new(name);
-    let mut last_leader = Vec::new();
-    let mut print_if_new = |oldest: RangeResponse| {
-        if !oldest.kvs.is_empty() && oldest.kvs != last_leader {
-            let leader = RangeResponse { count: 0, more: false, ..oldest };
-            print_range(output, &leader, false);
-            last_leader = leader.kvs;
-        }
-    };
-
-    loop {
-        let follow = async |client: &mut Client| queue.observe(client, &mut print_if_new).await;
-        with_failover(&mut client, follow).await?;
+    let mut contender = Contender::start(options, DEFAULT_TTL).await?;
+    match contender.acquire(name, value, EXPIRED).await {
+        Ok(won) => contender.hold(&won, options.output, EXPIRED).await,
+        Err(failure) => contender.release(Err(failure), EXPIRED).await,
     }
 }
 
-/// Waits to win the election, prints its key and value, and leads until SIGINT or SIGTERM.
-async fn campaign(session: &mut Session, name: &[u8], value: Bytes, output: Output) -> Result<()> {
-    const EXPIRED: &str = "elect: session expired";
+/// Runs `elect --listen`: prints the key and value of each leader until SIGINT or SIGTERM.
+async fn observe(name: &[u8], options: &Options) -> Result<()> {
+    let mut client = options.connect().await?;
+    let queue = KeyQueue::new(name);
+    let observing = queue.observe(&mut client, |leader| print_range(options.output, leader, false));
 
-    let mut signals = StopSignals::listen();
-    let acquiring = session.acquire(name, value, EXPIRED);
-    let won = signals.unless_stopped(acquiring).await.ok_or_else(canceled)??;
-
-    print_range(output, &won, false);
-    match signals.unless_stopped(session.lost()).await {
-        Some(()) => Err(session_expired(EXPIRED)),
+    match StopSignals::listen().unless_stopped(observing).await {
+        Some(Err(error)) => Err(error.into()),
         None => Ok(()),
     }
 }

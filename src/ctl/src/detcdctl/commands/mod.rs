@@ -5,7 +5,6 @@ pub(crate) mod check;
 pub(crate) mod cluster;
 pub(crate) mod endpoint;
 pub(crate) mod files;
-mod key_queue;
 pub(crate) mod keys;
 pub(crate) mod lease;
 pub(crate) mod lock;

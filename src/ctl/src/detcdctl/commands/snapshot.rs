@@ -3,16 +3,18 @@
 use crate::backups;
 use crate::detcdctl::args::exactly;
 use crate::detcdctl::failure::cause::BadArgument;
-use crate::detcdctl::failure::{Failure, INTERRUPTED, Result, with_timeout};
+use crate::detcdctl::failure::{ERROR, Failure, INTERRUPTED, Result, with_timeout};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::progress_bar;
 use crate::detcdctl::partial_file::PartialFile;
 use crate::help::{examples, positionals};
 use clap::Subcommand;
-use detcd_client::Client;
-use detcd_proto::etcdserverpb::SnapshotRequest;
+use detcd_client::{Client, Retry};
 use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use std::path::Path;
+use detcd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use std::path::PathBuf;
+use tokio::time::{Instant, timeout};
+use tonic::Streaming;
 
 /// A backup ends with a checksum of this length, after a multiple of `SECTOR_BYTES`.
 const CHECKSUM_BYTES: u64 = 32;
@@ -26,14 +28,14 @@ pub(crate) enum Snapshot {
     #[command(after_help = examples(&["detcdctl snapshot save backup.db"]))]
     Save {
         #[arg(hide = true)]
-        words: Vec<String>,
+        words: Vec<PathBuf>,
     },
     #[command(flatten)]
     File(backups::Snapshot),
 }
 
 /// Runs `snapshot save`. The download has a timeout only if `--command-timeout` is given.
-pub(crate) async fn save(words: Vec<String>, options: &Options) -> Result<()> {
+pub(crate) async fn save(words: Vec<PathBuf>, options: &Options) -> Result<()> {
     let [path] = exactly(words, "snapshot save expects one argument <filename>")?;
     if options.client.endpoints.len() != 1 {
         let endpoints = options.client.endpoints.join(" ");
@@ -44,11 +46,16 @@ pub(crate) async fn save(words: Vec<String>, options: &Options) -> Result<()> {
         );
     }
 
-    let client = options.connect().await?;
+    let mut client = options.connect().await.map_err(|failure| match failure.code {
+        ERROR => failure.with_code(INTERRUPTED),
+        _ => failure,
+    })?;
+
     // Download to a partial file, so that an interrupted backup never looks complete.
     let written = async {
-        let mut part = PartialFile::create(Path::new(&path))?;
-        let version = write(&client, &mut part).await?;
+        let mut part = PartialFile::create(&path)?;
+        let download = Download::start_with_retries(&mut client, options).await?;
+        let version = download.write(&mut part).await?;
         part.publish()?;
         Ok(version)
     };
@@ -59,35 +66,63 @@ pub(crate) async fn save(words: Vec<String>, options: &Options) -> Result<()> {
     };
     let version = version.map_err(|failure| failure.with_code(INTERRUPTED))?;
 
-    println!("Snapshot saved at {path}");
+    println!("Snapshot saved at {}", path.display());
     if !version.is_empty() {
         println!("Server version {version}");
     }
     Ok(())
 }
 
-/// Writes a backup of the member to a file. Returns the version of its format.
-pub(crate) async fn write(client: &Client, part: &mut PartialFile) -> Result<String> {
-    let mut chunks = MaintenanceClient::new(client.channel())
-        .max_decoding_message_size(i32::MAX as usize)
-        .snapshot(client.request(SnapshotRequest {}))
-        .await?
-        .into_inner();
+/// A backup whose first chunk has arrived. A download that breaks after that is not resumed.
+pub(crate) struct Download {
+    next_chunk: Option<SnapshotResponse>,
+    chunks: Streaming<SnapshotResponse>,
+}
 
-    let mut written = 0;
-    let mut version = String::new();
-    let progress = progress_bar("bytes");
-    while let Some(chunk) = chunks.message().await? {
-        part.append(&chunk.blob)?;
-        written += chunk.blob.len() as u64;
-        progress.set_length(written + chunk.remaining_bytes);
-        progress.set_position(written);
-        version = chunk.version;
+impl Download {
+    pub(crate) async fn start(client: &Client) -> detcd_client::Result<Download> {
+        let mut chunks = MaintenanceClient::new(client.channel())
+            .max_decoding_message_size(i32::MAX as usize)
+            .snapshot(client.request(SnapshotRequest {}))
+            .await?
+            .into_inner();
+        Ok(Download { next_chunk: chunks.message().await?, chunks })
     }
 
-    // The database fills whole sectors, so only the trailing checksum leaves a remainder.
-    if written % SECTOR_BYTES != CHECKSUM_BYTES {
-        return Err(Failure::of(format!("sha256 checksum not found [bytes: {written}]")));
+    /// Repeats a failed start, as clientv3 does, until the command timeout has passed.
+    async fn start_with_retries(client: &mut Client, options: &Options) -> Result<Download> {
+        let mut retry = Retry::repeatable();
+        let started_at = Instant::now();
+        loop {
+            let error = match Download::start(client).await {
+                Ok(download) => return Ok(download),
+                Err(error) => error,
+            };
+
+            let failure = Failure::from(&error);
+            let time_left = options.client.command_timeout.saturating_sub(started_at.elapsed());
+            timeout(time_left, client.recover(&mut retry, error)).await.map_err(|_| failure)??;
+        }
     }
-    Ok(version)
+
+    /// Writes the backup to a file. Returns the version of its format.
+    pub(crate) async fn write(mut self, part: &mut PartialFile) -> Result<String> {
+        let mut written = 0;
+        let mut version = String::new();
+        let progress = progress_bar("bytes");
+        while let Some(chunk) = self.next_chunk {
+            part.append(&chunk.blob)?;
+            written += chunk.blob.len() as u64;
+            progress.set_length(written + chunk.remaining_bytes);
+            progress.set_position(written);
+            version = chunk.version;
+            self.next_chunk = self.chunks.message().await?;
+        }
+
+        // The database fills whole sectors, so only the trailing checksum leaves a remainder.
+        if written % SECTOR_BYTES != CHECKSUM_BYTES {
+            return Err(Failure::of(format!("sha256 checksum not found [bytes: {written}]")));
+        }
+        Ok(version)
+    }
 }

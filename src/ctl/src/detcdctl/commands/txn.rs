@@ -5,11 +5,11 @@
 //! (`compares:`, `success:`, `failure:`), in which case empty lines are ignored and the input may
 //! end after any section.
 
-use crate::detcdctl::args::{exactly, parse_words};
+use crate::detcdctl::args::{exactly, lossy, parse_words};
 use crate::detcdctl::commands::keys;
 use crate::detcdctl::failure::{BAD_INPUT, Failure, Result};
 use crate::detcdctl::options::Options;
-use crate::detcdctl::output::quoting::{split, unquote};
+use crate::detcdctl::output::quoting::{split, split_before, unquote};
 use crate::detcdctl::output::simple::BytesFormatter;
 use bytes::Bytes;
 use clap::{Args, Parser};
@@ -78,12 +78,12 @@ impl Section {
     const ALL: [Section; 3] = [Section::Compares, Section::Success, Section::Failure];
 
     /// The section that begins with this line, if the line is a heading.
-    fn from_heading(line: &str) -> Option<Section> {
+    fn from_heading(line: &[u8]) -> Option<Section> {
         match line {
-            "compare:" => Some(Section::Compares),
-            "success:" | "then:" => Some(Section::Success),
-            "failure:" | "else:" => Some(Section::Failure),
-            _ => Section::ALL.into_iter().find(|section| section.prompt() == line),
+            b"compare:" => Some(Section::Compares),
+            b"success:" | b"then:" => Some(Section::Success),
+            b"failure:" | b"else:" => Some(Section::Failure),
+            _ => Section::ALL.into_iter().find(|section| section.prompt().as_bytes() == line),
         }
     }
 
@@ -96,7 +96,7 @@ impl Section {
     }
 
     /// Parses a line of this section, and adds it to the transaction.
-    fn add_line(self, line: &str, txn: &mut TxnRequest) -> Result<()> {
+    fn add_line(self, line: &[u8], txn: &mut TxnRequest) -> Result<()> {
         match self {
             Section::Compares => txn.compare.push(comparison(line)?),
             Section::Success => txn.success.push(operation(line)?),
@@ -146,13 +146,15 @@ fn read_with_headings(
     Ok(txn)
 }
 
-/// The next line, trimmed; `None` at the end of the input.
-fn read_line(input: &mut dyn BufRead) -> Result<Option<String>> {
-    let mut line = String::new();
-    if input.read_line(&mut line)? == 0 {
+/// The next line, which need not be UTF-8; `None` at the end of the input.
+fn read_line(input: &mut dyn BufRead) -> Result<Option<Vec<u8>>> {
+    let mut line = Vec::new();
+    if input.read_until(b'\n', &mut line)? == 0 {
         return Ok(None);
     }
-    Ok(Some(line.trim().to_string()))
+
+    // Like Go's `TrimSpace`, this removes Unicode whitespace too.
+    Ok(Some(str::from_utf8(&line).map_or(line.trim_ascii(), |text| text.trim().as_bytes()).into()))
 }
 
 fn bad_input(text: impl Into<String>) -> Failure {
@@ -167,29 +169,31 @@ struct ComparisonParts<'a> {
     value: Vec<u8>,
 }
 
-fn split_comparison(line: &str) -> Option<ComparisonParts<'_>> {
-    let (target, rest) = line.split_once('(')?;
-    let (key, rest) = unquote(rest)?;
-    let rest = rest.strip_prefix(')')?.trim_start();
-    let (operator, rest) = rest.split_at(rest.find([' ', '\t', '"'])?);
-    let (value, rest) = unquote(rest.trim_start())?;
-    if !rest.trim().is_empty() {
+fn split_comparison(line: &[u8]) -> Option<ComparisonParts<'_>> {
+    let (target, rest) = split_before(line, |byte| *byte == b'(');
+    let (key, rest) = unquote(rest.strip_prefix(b"(")?)?;
+    let rest = rest.strip_prefix(b")")?.trim_ascii_start();
+    let (operator, rest) = split_before(rest, |byte| b" \t\"".contains(byte));
+    let (value, rest) = unquote(rest.trim_ascii_start())?;
+    if !rest.is_empty() {
         return None;
     }
 
     let result = match operator {
-        "=" => CompareResult::Equal,
-        "!=" => CompareResult::NotEqual,
-        ">" => CompareResult::Greater,
-        "<" => CompareResult::Less,
+        b"=" => CompareResult::Equal,
+        b"!=" => CompareResult::NotEqual,
+        b">" => CompareResult::Greater,
+        b"<" => CompareResult::Less,
         _ => return None,
     };
-    Some(ComparisonParts { target: target.trim(), key, result, value })
+    Some(ComparisonParts { target: str::from_utf8(target).ok()?.trim(), key, result, value })
 }
 
 /// Reads a comparison such as `mod("key") > "5"`.
-pub(crate) fn comparison(line: &str) -> Result<Compare> {
-    let Some(ComparisonParts { target, key, result, value }) = split_comparison(line) else {
+fn comparison(line: &[u8]) -> Result<Compare> {
+    let parts = split_comparison(line);
+    let line = lossy(line);
+    let Some(ComparisonParts { target, key, result, value }) = parts else {
         return Err(bad_input(format!("malformed comparison: {line}")));
     };
 
@@ -219,8 +223,9 @@ pub(crate) fn comparison(line: &str) -> Result<Compare> {
 }
 
 /// Reads an operation: `get`, `put` or `del` as on the command line.
-fn operation(line: &str) -> Result<RequestOp> {
+fn operation(line: &[u8]) -> Result<RequestOp> {
     let words = split(line).map_err(|error| bad_input(error.to_string()))?;
+    let line = lossy(line);
     if words.len() < 2 {
         return Err(bad_input(format!("invalid txn compare request: {line}")));
     }
@@ -260,17 +265,30 @@ mod tests {
     }
 
     #[test]
+    fn only_ascii_whitespace_separates_words() {
+        for key in ["a\u{a0}z".as_bytes(), "a\u{3000}z".as_bytes(), b"a\xffz"] {
+            let input = [b"\ndel ", key, b"\n\n\n"].concat();
+            let txn = read(&mut Cursor::new(input), false).unwrap();
+
+            let Some(Request::RequestDeleteRange(delete)) = &txn.success[0].request else {
+                panic!("a delete")
+            };
+            assert_eq!((&delete.key[..], &delete.range_end[..]), (key, &b""[..]));
+        }
+    }
+
+    #[test]
     fn parses_comparison_targets() {
-        let compare = comparison(r#"mod("a\x00") != "5""#).unwrap();
+        let compare = comparison(br#"mod("a\x00") != "5""#).unwrap();
         assert_eq!((&compare.key[..], compare.result()), (&b"a\0"[..], CompareResult::NotEqual));
         assert_eq!(compare.target_union, Some(TargetUnion::ModRevision(5)));
-        let lease = comparison(r#"lease("a") = "1f""#).unwrap();
+        let lease = comparison(br#"lease("a") = "1f""#).unwrap();
         assert_eq!(lease.target_union, Some(TargetUnion::Lease(31)));
         for text in ["mod(a) = \"5\"", "mod(\"a\") ~ \"5\"", "mod(\"a\") = 5", "mod(\"a\") = \"x\""]
         {
-            assert_eq!(comparison(text).expect_err(text).code, BAD_INPUT);
+            assert_eq!(comparison(text.as_bytes()).expect_err(text).code, BAD_INPUT);
         }
-        let unknown = comparison("size(\"a\") = \"5\"").unwrap_err();
+        let unknown = comparison(b"size(\"a\") = \"5\"").unwrap_err();
         assert!(unknown.text.ends_with("(unknown target size)"));
     }
 }

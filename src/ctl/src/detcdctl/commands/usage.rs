@@ -2,14 +2,13 @@
 
 use crate::backups::table::size;
 use crate::detcdctl::args::bytes;
-use crate::detcdctl::commands::keys::prefix_range;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{Format, json, print, progress_bar};
 use crate::help::positionals;
 use bytes::Bytes;
 use clap::Args;
-use detcd_client::Client;
+use detcd_client::{Client, prefix_range};
 use detcd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use detcd_proto::mvccpb::KeyValue;
 use indicatif::ProgressBar;

@@ -1,7 +1,7 @@
 //! `watch`: prints key changes as they happen, or runs a program for each.
 
-use crate::detcdctl::args::{bytes, parse_words};
-use crate::detcdctl::commands::keys::prefix_range;
+use crate::detcdctl::args::{bytes, lossy, parse_words};
+use crate::detcdctl::commands::lock::describe_exit;
 use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{BAD_INPUT, ERROR, Failure, INTERRUPTED, Result};
 use crate::detcdctl::options::Options;
@@ -11,13 +11,15 @@ use crate::detcdctl::output::{Format, Output, json, print};
 use crate::help::{RANGE_END, examples, positionals};
 use bytes::Bytes;
 use clap::Parser;
-use detcd_client::{Client, WireError};
+use detcd_client::{ResumingWatch, cancel_reason, prefix_range};
 use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_proto::mvccpb::Event;
 use detcd_proto::mvccpb::event::EventType;
 use prost::Message;
 use std::env;
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::mpsc;
 
@@ -62,7 +64,7 @@ struct WatchSpec {
 }
 
 /// Checks the arguments. `key` and `end` are `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`.
-fn parse_spec(args: Watch, key: Option<&str>, end: Option<&str>) -> Result<WatchSpec> {
+fn parse_spec(args: Watch, key: Option<&Bytes>, end: Option<&Bytes>) -> Result<WatchSpec> {
     if args.program.as_ref().is_some_and(Vec::is_empty) {
         let text = "bad number of arguments (found separator --, but no commands)";
         return Err(Failure::usage(text));
@@ -74,9 +76,9 @@ fn parse_spec(args: Watch, key: Option<&str>, end: Option<&str>) -> Result<Watch
             let text = "bad number of arguments (found conflicting environment key)";
             return Err(Failure::usage(text));
         }
-        words.push(key.to_string().into());
+        words.push(key.clone());
         if let Some(end) = end {
-            words.push(end.to_string().into());
+            words.push(end.clone());
         }
     }
 
@@ -109,162 +111,87 @@ pub(crate) async fn watch(args: Watch, options: &Options) -> Result<()> {
     let key = variable("ETCDCTL_WATCH_KEY");
     let end = variable("ETCDCTL_WATCH_RANGE_END");
     if let (None, Some(end)) = (&key, &end) {
-        let text = format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={end:?}");
+        let end = quote(end);
+        let text = format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={end}");
         return Err(Failure::usage(text));
     }
 
     if args.interactive {
-        return interactive(options, key.as_deref(), end.as_deref()).await;
+        return interactive(options, key.as_ref(), end.as_ref()).await;
     }
-    let spec = parse_spec(args, key.as_deref(), end.as_deref())?;
-    let client = options.connect().await?;
-    let reason = follow(client, options.output, spec, None).await?;
+    let spec = parse_spec(args, key.as_ref(), end.as_ref())?;
+    let watch = ResumingWatch::new(options.connect().await?, spec.create);
+    let reason = follow(watch, options.output, &spec.program).await?;
     Err(Failure::new(INTERRUPTED, "watch is canceled by the server")
         .because(Cause::of_cancel_reason(&reason)))
 }
 
 /// The value of an environment variable, unless it is empty.
-fn variable(name: &str) -> Option<String> {
-    env::var(name).ok().filter(|value| !value.is_empty())
+fn variable(name: &str) -> Option<Bytes> {
+    env::var_os(name).filter(|value| !value.is_empty()).map(|value| value.into_vec().into())
 }
 
-/// Tells a watch task to request a progress notification.
-type Progress = mpsc::UnboundedSender<()>;
-
-/// Reads commands from stdin, and starts a task for each `watch`.
-async fn interactive(options: &Options, key: Option<&str>, end: Option<&str>) -> Result<()> {
+/// Reads commands from stdin, and starts a task for each `watch`. Fails if one of them does.
+async fn interactive(options: &Options, key: Option<&Bytes>, end: Option<&Bytes>) -> Result<()> {
     let client = options.connect().await?;
-    let mut lines = BufReader::new(tokio::io::stdin()).lines();
-    let mut watches: Vec<Progress> = Vec::new();
-    while let Some(line) = lines.next_line().await? {
+    let mut lines = BufReader::new(tokio::io::stdin()).split(b'\n');
+    let mut progress_requests = Vec::new();
+    let (failure_sender, mut failures) = mpsc::channel(1);
+    loop {
+        let line = tokio::select! {
+            biased;
+            Some(failure) = failures.recv() => return Err(failure),
+            line = lines.next_segment() => line?,
+        };
+        let Some(line) = line else {
+            return Err(Failure::new(BAD_INPUT, "error reading watch request line: EOF"));
+        };
+
         let words = split(&line).map_err(|error| Failure::new(BAD_INPUT, error.to_string()))?;
+        let line = lossy(&line);
         match words.first().map(Vec::as_slice) {
             Some(b"watch") => {
                 let parsed = parse_words(words[1..].to_vec());
                 let parsed = parsed.map_err(|error| Failure::usage(error.kind().to_string()));
                 match parsed.and_then(|args| parse_spec(args, key, end)) {
-                    Ok(spec) => {
-                        let (progress, progress_requests) = mpsc::unbounded_channel();
-                        watches.push(progress);
-                        tokio::spawn(follow(
-                            client.clone(),
-                            options.output,
-                            spec,
-                            Some(progress_requests),
-                        ));
+                    Ok(WatchSpec { create, program }) => {
+                        let watch = ResumingWatch::new(client.clone(), create);
+                        progress_requests.push(watch.progress_requests());
+
+                        let output = options.output;
+                        let failure_sender = failure_sender.clone();
+                        tokio::spawn(async move {
+                            if let Err(failure) = follow(watch, output, &program).await {
+                                drop(failure_sender.try_send(failure));
+                            }
+                        });
                     }
                     Err(failure) => eprintln!("Invalid command {line} ({})", failure.text),
                 }
             }
-            Some(b"progress") => watches.retain(|watch| watch.send(()).is_ok()),
+            Some(b"progress") => progress_requests.iter().for_each(|watch| watch.notify_one()),
             _ => eprintln!("Invalid command {line} (only support watch)"),
         }
     }
-    Err(Failure::new(BAD_INPUT, "error reading watch request line: EOF"))
 }
 
-/// Prints the events of a watch until the server cancels it, and returns the server's reason. After
-/// a lost connection, it resumes at another member.
-async fn follow(
-    mut client: Client,
-    output: Output,
-    mut spec: WatchSpec,
-    mut progress_requests: Option<mpsc::UnboundedReceiver<()>>,
-) -> Result<String> {
-    let mut has_warned = false;
+/// Prints the events of a watch and runs `program` for each, until the server cancels the watch.
+/// Returns the server's reason.
+async fn follow(mut watch: ResumingWatch, output: Output, program: &[OsString]) -> Result<String> {
     loop {
-        match client.watch(spec.create.clone()).await {
-            Ok(stream) => {
-                let ended =
-                    print_stream(stream, &mut client, output, &mut spec, &mut progress_requests);
-                if let Some(cancel_reason) = ended.await? {
-                    return Ok(cancel_reason);
-                }
-                client.reconnect().await;
-            }
-            Err(error) => {
-                if error.is_outage() && !has_warned {
-                    eprintln!("Warning: {error}; waiting for an available member");
-                    has_warned = true;
-                }
-                if !client.recover(&error).await {
-                    return Err(error.into());
-                }
-            }
-        }
-    }
-}
-
-/// Prints the events of one stream, and advances the start revision in `spec` past them. Returns
-/// the reason if the server cancels the watch, and `None` if the watch should be resumed.
-async fn print_stream(
-    mut stream: detcd_client::Watch,
-    client: &mut Client,
-    output: Output,
-    spec: &mut WatchSpec,
-    progress_requests: &mut Option<mpsc::UnboundedReceiver<()>>,
-) -> Result<Option<String>> {
-    loop {
-        let received = tokio::select! {
-            biased;
-            Some(()) = async { progress_requests.as_mut()?.recv().await } => {
-                stream.request_progress();
-                continue;
-            }
-            received = stream.message() => received,
-        };
-
-        // A stale token surfaces as either a stream error or a cancel reason.
-        let response = match received {
-            Ok(Some(response)) => response,
-            Ok(None) => return Ok(None),
-            Err(error) => {
-                client.renew_token(error.wire_error()).await;
-                return Ok(None);
-            }
-        };
+        let response = watch.next().await?;
         if response.canceled {
-            if client.renew_token(WireError::parse(&response.cancel_reason)).await {
-                return Ok(None);
-            }
-            let reason = end_reason(&response);
+            let reason = cancel_reason(&response);
             eprintln!("watch was canceled ({reason})");
             print_response(output, &response);
-            return Ok(Some(reason));
-        }
-
-        // Pin a watch "from now" to a revision, so that resuming it misses no event.
-        if response.created && response.events.is_empty() {
-            let revision = response.header.map_or(0, |header| header.revision);
-            if spec.create.start_revision == 0 {
-                spec.create.start_revision = revision + 1;
-            }
-            continue;
+            return Ok(reason);
         }
 
         print_response(output, &response);
-        if !spec.program.is_empty() {
-            run(&spec.program, &response)?;
-        }
-        if let Some(last) = response.events.last().and_then(|event| event.kv.as_ref()) {
-            spec.create.start_revision = last.mod_revision + 1;
+        if !program.is_empty() {
+            run(program, &response).await?;
         }
     }
-}
-
-/// Why the server ended a watch.
-pub(crate) fn end_reason(response: &WatchResponse) -> String {
-    if !response.cancel_reason.is_empty() {
-        return response.cancel_reason.clone();
-    }
-
-    // Without a reason, etcd's client derives the error from the compact revision.
-    let error = if response.compact_revision == 0 {
-        detcd_proto::Error::FutureRevision
-    } else {
-        detcd_proto::Error::Compacted
-    };
-    detcd_proto::to_status(error).message().to_string()
 }
 
 fn print_response(output: Output, response: &WatchResponse) {
@@ -317,22 +244,24 @@ fn to_json(response: &WatchResponse) -> String {
     ])
 }
 
-/// Runs the program once for each event.
-fn run(program: &[OsString], response: &WatchResponse) -> Result<()> {
+/// Runs the program once for each event. As in etcdctl, it gets no input.
+async fn run(program: &[OsString], response: &WatchResponse) -> Result<()> {
     let revision = response.header.map_or(0, |header| header.revision);
     for Event { kv, r#type, .. } in &response.events {
         let kv = kv.clone().unwrap_or_default();
         let kind = EventType::try_from(*r#type).unwrap_or_default().as_str_name();
-        let status = std::process::Command::new(&program[0])
+        let status = tokio::process::Command::new(&program[0])
             .args(&program[1..])
             .env("ETCD_WATCH_REVISION", revision.to_string())
             .env("ETCD_WATCH_EVENT_TYPE", format!("{kind:?}"))
             .env("ETCD_WATCH_KEY", quote(&kv.key))
             .env("ETCD_WATCH_VALUE", quote(&kv.value))
-            .status();
+            .stdin(Stdio::null())
+            .status()
+            .await;
         let failure = match status {
             Ok(status) if status.success() => continue,
-            Ok(status) => status.to_string(),
+            Ok(status) => describe_exit(status),
             Err(error) => error.to_string(),
         };
         return Err(Failure::new(ERROR, format!("command {program:?} error ({failure})"))

@@ -96,12 +96,18 @@ pub(crate) async fn with_timeout<T>(
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
+        Failure::from(&error)
+    }
+}
+
+impl From<&Error> for Failure {
+    fn from(error: &Error) -> Failure {
         let code = match error {
             Error::Config(_) => BAD_ARGUMENTS,
             Error::Login(_) => BAD_CONNECTION,
             Error::Dial(_) | Error::Status(_) | Error::Timeout => ERROR,
         };
-        Failure::new(code, error.to_string()).because(Cause::of_client_error(&error))
+        Failure::new(code, error.to_string()).because(Cause::of_client_error(error))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Prints responses in etcdctl's output formats: `simple` (human-readable), `fields`, `json`,
 //! `protobuf` (the raw message) and, for a few commands, `table`.
 
+pub(crate) mod background;
 pub(crate) mod duration;
 pub(crate) mod fields;
 pub(crate) mod json;
@@ -78,15 +79,26 @@ impl Output {
         simple: impl FnOnce() -> S,
         fields: impl FnOnce(&mut Fields),
     ) {
+        print(&self.render(name, response, simple, fields));
+    }
+
+    /// Returns what [`Output::print`] would print.
+    pub(crate) fn render<M: Message, S: Into<Vec<u8>>>(
+        self,
+        name: &str,
+        response: &M,
+        simple: impl FnOnce() -> S,
+        fields: impl FnOnce(&mut Fields),
+    ) -> Vec<u8> {
         match self.format {
-            Format::Simple => print(&simple().into()),
+            Format::Simple => simple().into(),
             Format::Fields => {
                 let mut lines = Fields::new(self.hex);
                 fields(&mut lines);
-                print(lines.text.as_bytes());
+                lines.text.into_bytes()
             }
-            Format::Json => print(format!("{}\n", json::message(name, response)).as_bytes()),
-            Format::Protobuf => print(&response.encode_to_vec()),
+            Format::Json => format!("{}\n", json::message(name, response)).into_bytes(),
+            Format::Protobuf => response.encode_to_vec(),
             Format::Table => unreachable!("table output is rejected before the request is sent"),
         }
     }

@@ -24,7 +24,7 @@ pub(crate) fn quote(bytes: &[u8]) -> String {
                 letter if letter.is_ascii_control() => {
                     quoted.push_str(&format!("\\x{:02x}", letter as u32));
                 }
-                letter if letter.is_control() => {
+                letter if letter.is_control() || (letter.is_whitespace() && letter != ' ') => {
                     quoted.push_str(&format!("\\u{:04x}", letter as u32))
                 }
                 letter => quoted.push(letter),
@@ -40,45 +40,43 @@ pub(crate) fn quote(bytes: &[u8]) -> String {
 
 /// Parses a double-quoted string at the start of `line`. Returns its bytes and the rest of the
 /// line.
-pub(crate) fn unquote(line: &str) -> Option<(Vec<u8>, &str)> {
-    let mut rest = line.strip_prefix('"')?;
+pub(crate) fn unquote(line: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+    let mut rest = line.strip_prefix(b"\"")?;
     let mut bytes = Vec::new();
     loop {
-        let letter = rest.chars().next()?;
-        rest = &rest[letter.len_utf8()..];
-        match letter {
-            '"' => return Some((bytes, rest)),
-            '\\' => rest = escape(rest, &mut bytes)?,
-            letter => bytes.extend(letter.encode_utf8(&mut [0; 4]).bytes()),
+        let (&byte, after) = rest.split_first()?;
+        rest = after;
+        match byte {
+            b'"' => return Some((bytes, rest)),
+            b'\\' => rest = escape(rest, &mut bytes)?,
+            byte => bytes.push(byte),
         }
     }
 }
 
 /// Decodes the escape sequence after a backslash into `bytes`. Returns the text that follows it.
-fn escape<'a>(rest: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
-    let kind = rest.chars().next()?;
-    let after = &rest[kind.len_utf8()..];
+fn escape<'a>(rest: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
+    let (&kind, after) = rest.split_first()?;
     let single = match kind {
-        'a' => 0x07,
-        'b' => 0x08,
-        'f' => 0x0c,
-        'n' => b'\n',
-        'r' => b'\r',
-        't' => b'\t',
-        'v' => 0x0b,
-        '\\' => b'\\',
-        '"' => b'"',
-        '0'..='7' => {
-            bytes.push(u8::from_str_radix(rest.get(..3)?, 8).ok()?);
+        b'a' => 0x07,
+        b'b' => 0x08,
+        b'f' => 0x0c,
+        b'n' => b'\n',
+        b'r' => b'\r',
+        b't' => b'\t',
+        b'v' => 0x0b,
+        b'\\' | b'"' => kind,
+        b'0'..=b'7' => {
+            bytes.push(number(rest.get(..3)?, 8)?.try_into().ok()?);
             return Some(&rest[3..]);
         }
-        'x' => {
-            bytes.push(u8::from_str_radix(after.get(..2)?, 16).ok()?);
+        b'x' => {
+            bytes.push(number(after.get(..2)?, 16)?.try_into().ok()?);
             return Some(&after[2..]);
         }
-        'u' | 'U' => {
-            let digits = if kind == 'u' { 4 } else { 8 };
-            let code = u32::from_str_radix(after.get(..digits)?, 16).ok()?;
+        b'u' | b'U' => {
+            let digits = if kind == b'u' { 4 } else { 8 };
+            let code = number(after.get(..digits)?, 16)?;
             bytes.extend(char::from_u32(code)?.encode_utf8(&mut [0; 4]).bytes());
             return Some(&after[digits..]);
         }
@@ -88,31 +86,42 @@ fn escape<'a>(rest: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
     Some(after)
 }
 
+fn number(digits: &[u8], radix: u32) -> Option<u32> {
+    u32::from_str_radix(str::from_utf8(digits).ok()?, radix).ok()
+}
+
+/// Splits `text` before the first byte that matches, or at its end.
+pub(crate) fn split_before(text: &[u8], matches: impl Fn(&u8) -> bool) -> (&[u8], &[u8]) {
+    text.split_at(text.iter().position(matches).unwrap_or(text.len()))
+}
+
 /// A line that can't be split into words. Holds the rest of the line, starting at the invalid word.
 #[derive(Debug, thiserror::Error)]
 #[error("unterminated quote or unknown escape sequence: {0}")]
 pub(crate) struct QuoteError(String);
 
-/// Splits a line into words. Single-quoted text is literal, and double-quoted text uses Go's
-/// escapes.
-pub(crate) fn split(line: &str) -> Result<Vec<Vec<u8>>, QuoteError> {
+/// Splits a line into words, like etcdctl's `Argify`. Only ASCII whitespace separates words, so a
+/// key may contain U+00A0 or U+3000. Single-quoted text is literal, and double-quoted text uses
+/// Go's escapes.
+pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, QuoteError> {
     let mut words = Vec::new();
-    let mut rest = line.trim_start();
-    while let Some(first) = rest.chars().next() {
-        let (word, after) = match first {
-            '"' => unquote(rest).ok_or_else(|| QuoteError(rest.to_string()))?,
-            '\'' => {
-                let (word, after) =
-                    rest[1..].split_once('\'').ok_or_else(|| QuoteError(rest.to_string()))?;
-                (word.as_bytes().to_vec(), after)
+    let mut rest = line.trim_ascii_start();
+    while let Some(first) = rest.first() {
+        let word = match first {
+            b'"' => unquote(rest),
+            b'\'' => {
+                let (word, after) = split_before(&rest[1..], |byte| *byte == b'\'');
+                after.strip_prefix(b"'").map(|after| (word.to_vec(), after))
             }
             _ => {
-                let end = rest.find(char::is_whitespace).unwrap_or(rest.len());
-                (rest.as_bytes()[..end].to_vec(), &rest[end..])
+                let (word, after) = split_before(rest, u8::is_ascii_whitespace);
+                Some((word.to_vec(), after))
             }
         };
+
+        let (word, after) = word.ok_or_else(|| QuoteError(String::from_utf8_lossy(rest).into()))?;
         words.push(word);
-        rest = after.trim_start();
+        rest = after.trim_ascii_start();
     }
     Ok(words)
 }
@@ -130,18 +139,19 @@ mod tests {
             (b"\xff\x00z", r#""\xff\x00z""#),
         ] {
             assert_eq!(quote(bytes), quoted);
-            assert_eq!(unquote(&format!("{quoted} rest")), Some((bytes.to_vec(), " rest")));
+            let line = format!("{quoted} rest");
+            assert_eq!(unquote(line.as_bytes()), Some((bytes.to_vec(), &b" rest"[..])));
         }
-        assert_eq!(unquote(r#""\u00e9\101\U0001F600""#).map(|(b, _)| b.len()), Some(2 + 1 + 4));
+        assert_eq!(unquote(br#""\u00e9\101\U0001F600""#).map(|(b, _)| b.len()), Some(2 + 1 + 4));
         for wrong in ["", "a", "\"a", r#""\q""#, r#""\x1""#, r#""\ud800""#] {
-            assert_eq!(unquote(wrong), None, "{wrong}");
+            assert_eq!(unquote(wrong.as_bytes()), None, "{wrong}");
         }
     }
 
     #[test]
     fn lines_are_split_at_spaces_outside_of_quotes() {
-        let words = |line| -> Vec<String> {
-            let words = split(line).unwrap();
+        let words = |line: &str| -> Vec<String> {
+            let words = split(line.as_bytes()).unwrap();
             words.into_iter().map(|word| String::from_utf8(word).unwrap()).collect()
         };
         assert_eq!(
@@ -150,6 +160,6 @@ mod tests {
         );
         assert_eq!(words(r#"get "" ''"#), ["get", "", ""]);
         assert!(words("").is_empty());
-        assert!(split("put \"a").is_err() && split("put 'a").is_err());
+        assert!(split(b"put \"a").is_err() && split(b"put 'a").is_err());
     }
 }

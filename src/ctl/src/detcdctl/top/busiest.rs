@@ -1,12 +1,11 @@
 //! Tracks the most frequently changed keys. A task watches all keys and fails over when its member
 //! stops serving.
 
-use crate::detcdctl::commands::keys::prefix_range;
 use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
 use bytes::Bytes;
-use detcd_client::WireError;
+use detcd_client::{WireError, prefix_range};
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_proto::Error::PermissionDenied;
 use detcd_proto::etcdserverpb::WatchCreateRequest;

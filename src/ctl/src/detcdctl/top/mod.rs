@@ -31,6 +31,7 @@ use ratatui::crossterm::terminal;
 use screen::Screen;
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
@@ -98,8 +99,8 @@ impl Sampler {
 
         // Warnings on stderr would garble the screen, which shows these errors anyway.
         let mut options = options.clone();
-        options.client.on_warning = |_| {};
-        options.client.on_dial = |_| {};
+        options.client.on_warning = Arc::new(|_| {});
+        options.client.on_dial = Arc::new(|_| {});
 
         let members = Members::new(options.client.endpoints.clone(), pause);
         let busiest = Busiest::start(options.clone());

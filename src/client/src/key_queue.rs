@@ -5,37 +5,68 @@
 //! after a failure. The server's Lock service does not allow that, because it deletes the key when
 //! a request is interrupted.
 
-use crate::detcdctl::commands::keys::prefix_range;
-use bytes::Bytes;
-use detcd_client::{Client, Result};
+use crate::client::Client;
+use crate::error::Result;
+use crate::prefix::prefix_range;
+use crate::resuming_watch::ResumingWatch;
+use crate::session::Session;
+use detcd_proto::Error::{Compacted, LeaseNotFound};
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
     Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest,
 };
+use prost::bytes::Bytes;
+use std::convert::Infallible;
 use std::time::Duration;
 
-/// The delay after a member closes a watch, to avoid flooding a member that always does so.
+/// The delay after a member cancels a watch, to avoid flooding a member that always does so.
 const WATCH_PAUSE: Duration = Duration::from_millis(100);
 
 /// The keys of one lock or election.
-pub(crate) struct KeyQueue {
+pub struct KeyQueue {
     prefix: Bytes,
 }
 
 impl KeyQueue {
-    pub(crate) fn new(name: &[u8]) -> KeyQueue {
+    /// The queue of the lock or election `name`.
+    pub fn new(name: &[u8]) -> KeyQueue {
         KeyQueue { prefix: [name, b"/"].concat().into() }
     }
 
-    /// Appends this lease's key to the queue unless it is already there, and returns the key.
-    pub(crate) async fn join(
+    /// Waits until `session` holds the lock or is the leader, for as long as that takes. Returns
+    /// the range response for its key, whose value is `value`, or `None` if the lease is gone.
+    ///
+    /// The lock is held until the session is [lost](Session::lost) or
+    /// [released](Session::release).
+    ///
+    /// # Errors
+    /// Returns `Error::Status` or `Error::Login` if a member rejects a request.
+    pub async fn acquire(
         &self,
         client: &mut Client,
-        lease: i64,
+        session: &mut Session,
         value: Bytes,
-    ) -> Result<Bytes> {
+    ) -> Result<Option<RangeResponse>> {
+        let key = match self.join(client, session.lease(), value).await {
+            Err(error) if error.is(LeaseNotFound) => return Ok(None),
+            key => key?,
+        };
+        let held = tokio::select! {
+            biased;
+            () = session.gone() => None,
+            held = self.wait_until_first(client, &key) => held?,
+        };
+
+        // The response may be old. A waiter keeps its place through an outage, but must not act as
+        // the holder while its lease may have expired.
+        Ok(if held.is_some() && session.confirm().await { held } else { None })
+    }
+
+    /// Appends this lease's key to the queue unless it is already there, and returns the key. The
+    /// condition makes the transaction idempotent, and therefore safe to resend.
+    async fn join(&self, client: &mut Client, lease: i64, value: Bytes) -> Result<Bytes> {
         let key = Bytes::from([&self.prefix[..], format!("{lease:x}").as_bytes()].concat());
         let is_absent = Compare {
             key: key.clone(),
@@ -48,19 +79,21 @@ impl KeyQueue {
         let put = RequestOp { request: Some(Request::RequestPut(put)) };
 
         let txn = TxnRequest { compare: vec![is_absent], success: vec![put], failure: Vec::new() };
-        client.call(txn).await?;
+        client.call_persistently(txn).await?;
         Ok(key)
     }
 
     /// Waits until `key` is the oldest in the queue. Returns the range response for the key, or
     /// `None` if it is gone because its lease expired.
-    pub(crate) async fn wait_until_first(
+    async fn wait_until_first(
         &self,
         client: &mut Client,
         key: &Bytes,
     ) -> Result<Option<RangeResponse>> {
         loop {
-            let own = client.call(RangeRequest { key: key.clone(), ..Default::default() }).await?;
+            let own = client
+                .call_persistently(RangeRequest { key: key.clone(), ..Default::default() })
+                .await?;
             let Some(own_key) = own.kvs.first() else { return Ok(None) };
             let revision = own.header.unwrap_or_default().revision;
 
@@ -69,8 +102,8 @@ impl KeyQueue {
                 max_create_revision: own_key.create_revision - 1,
                 ..self.first_by_age(SortOrder::Descend, revision)
             };
-            let older = match client.call(older).await {
-                Err(error) if error.is(detcd_proto::Error::Compacted) => continue,
+            let older = match client.call_persistently(older).await {
+                Err(error) if error.is(Compacted) => continue,
                 older => older?,
             };
             let Some(predecessor) = older.kvs.first() else { return Ok(Some(own)) };
@@ -79,15 +112,34 @@ impl KeyQueue {
         }
     }
 
+    /// Calls `on_leader` with the key and value of the current leader, and of each later one.
+    ///
+    /// # Errors
+    /// Returns `Error::Status` or `Error::Login` if a member rejects a request.
+    pub async fn observe(
+        &self,
+        client: &mut Client,
+        mut on_leader: impl FnMut(&RangeResponse),
+    ) -> Result<Infallible> {
+        let mut last_leader = Vec::new();
+        let mut report_if_new = |oldest: RangeResponse| {
+            if !oldest.kvs.is_empty() && oldest.kvs != last_leader {
+                let leader = RangeResponse { count: 0, more: false, ..oldest };
+                on_leader(&leader);
+                last_leader = leader.kvs;
+            }
+        };
+
+        loop {
+            self.follow(client, &mut report_if_new).await?;
+        }
+    }
+
     /// Calls `each` with the oldest key (if any), initially and after every change to the queue.
     /// Returns when changes can no longer be followed. Calling it again resumes from the current
     /// state.
-    pub(crate) async fn observe(
-        &self,
-        client: &mut Client,
-        mut each: impl FnMut(RangeResponse),
-    ) -> Result<()> {
-        let mut oldest = client.call(self.first_by_age(SortOrder::Ascend, 0)).await?;
+    async fn follow(&self, client: &mut Client, mut each: impl FnMut(RangeResponse)) -> Result<()> {
+        let mut oldest = client.call_persistently(self.first_by_age(SortOrder::Ascend, 0)).await?;
         let mut revision = oldest.header.unwrap_or_default().revision;
         loop {
             each(oldest);
@@ -97,8 +149,11 @@ impl KeyQueue {
             revision = changed;
 
             // Read at that revision, so that even a short-lived leader is reported.
-            oldest = match client.call(self.first_by_age(SortOrder::Ascend, revision)).await {
-                Err(error) if error.is(detcd_proto::Error::Compacted) => return Ok(()),
+            oldest = match client
+                .call_persistently(self.first_by_age(SortOrder::Ascend, revision))
+                .await
+            {
+                Err(error) if error.is(Compacted) => return Ok(()),
                 oldest => oldest?,
             };
         }
@@ -120,21 +175,24 @@ impl KeyQueue {
 }
 
 /// Waits for the first change to a key range after revision `after`, and returns its revision.
-/// Returns `None` if the member closes the watch first, for example after a compaction.
+/// Returns `None` if the member cancels the watch first, for example after a compaction.
 async fn wait_for_change(
-    client: &Client,
+    client: &mut Client,
     (key, range_end): (Bytes, Bytes),
     after: i64,
 ) -> Result<Option<i64>> {
     let start_revision = after + 1;
     let create = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
-    let mut watch = client.watch(create).await?;
+    let mut watch = ResumingWatch::new(client.clone(), create);
 
-    while let Some(response) = watch.message().await? {
+    loop {
+        let response = watch.next().await?;
         if response.canceled {
             break;
         }
         if let Some(changed) = response.events.first().and_then(|event| event.kv.as_ref()) {
+            // The watch may have failed over, and its member is known to work.
+            *client = watch.into_client();
             return Ok(Some(changed.mod_revision));
         }
     }
