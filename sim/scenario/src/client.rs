@@ -167,6 +167,13 @@ impl Client {
         Ok(self.machine.run(script::send(self.caller(), member, request)).await?)
     }
 
+    pub(crate) fn endpoints(&self) -> Vec<Member> {
+        match &self.route {
+            Route::Member(member) => vec![*member],
+            Route::Failover(endpoints) => endpoints.clone(),
+        }
+    }
+
     pub(crate) fn fails_over(&self) -> bool {
         matches!(self.route, Route::Failover(_))
     }

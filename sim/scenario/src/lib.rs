@@ -24,6 +24,7 @@ mod lease;
 mod machine;
 mod membership;
 mod processes;
+mod real_client;
 mod scenario;
 mod snapshot;
 mod time;

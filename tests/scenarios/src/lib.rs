@@ -29,6 +29,7 @@ mod membership;
 mod metrics;
 mod plan_faults;
 mod quorum;
+mod real_client;
 mod restarts;
 mod reverts;
 mod slow_disks;

@@ -5,6 +5,7 @@
 //! pass through admission control and the audit log.
 
 mod balancer;
+mod real_client;
 mod recording;
 mod watch_stream;
 

@@ -1,0 +1,405 @@
+//! The loops behind `detcdctl lease keep-alive`, `lock`, `watch` and `make-mirror`, with the
+//! production client's failover and its default timeouts. Most of the faults depend on the seed.
+
+use detcd_client::{Config, KeyQueue, Mirror, MirrorError, ResumingWatch, Session, prefix_range};
+use sim_scenario::*;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// The default TTL of `detcdctl lock`.
+const TTL_SECS: i64 = 10;
+const TTL: Duration = secs(TTL_SECS as u64);
+const NO_DELAY: Duration = Duration::ZERO;
+
+type Shared<T> = Arc<Mutex<T>>;
+
+/// A client with all members as endpoints, on a machine of its own.
+fn machine(cluster: &Cluster, name: &str) -> Client {
+    cluster.failover_client(&cluster.members()).named(name)
+}
+
+/// Connects like the long-running commands, which have no command timeout.
+async fn connect(config: Config) -> detcd_client::Client {
+    detcd_client::Client::connect(Config { command_timeout: secs(3600), ..config }).await.unwrap()
+}
+
+/// Acquires the lock `jobs`. Returns `None` if the lease expires first.
+async fn lock(client: &mut detcd_client::Client) -> Option<Session> {
+    let mut session = Session::grant(client, TTL_SECS).await.unwrap();
+    let held = KeyQueue::new(b"jobs").acquire(client, &mut session, "".into()).await.unwrap();
+    held.map(|_| session)
+}
+
+/// Holds the lock for as long as possible, and returns the time at which the loss was reported.
+async fn hold_lock(config: Config) -> Instant {
+    lock(&mut connect(config).await).await.unwrap().lost().await;
+    Instant::now()
+}
+
+/// Makes a random minority of the members useless to `client` for up to 1.5 TTLs.
+async fn fail_minority(cluster: &Cluster, client: &Client, rng: &mut SimRng) {
+    let mut members = cluster.members();
+    rng.shuffle(&mut members);
+    let (minority, majority) = members.split_at(members.len() / 2);
+
+    let kind = rng.between(0, 4);
+    for &member in minority {
+        match kind {
+            0 => drop(cluster.crash(member)),
+            1 => drop(cluster.pause(member)),
+            2 => drop(cluster.partition_client(client, member)),
+            3 => drop(cluster.partition(&[member], majority)),
+            _ => cluster.stop(member).await,
+        }
+    }
+    sleep(millis(rng.between(1_000, 15_000))).await;
+    cluster.heal().await;
+}
+
+/// Like [`fail_minority`], but sometimes leaves `client` without any usable member.
+async fn fail_any(cluster: &Cluster, client: &Client, rng: &mut SimRng) {
+    let kind = rng.between(0, 3);
+    if kind > 1 {
+        return fail_minority(cluster, client, rng).await;
+    }
+
+    for member in cluster.members() {
+        if kind == 0 {
+            cluster.crash(member);
+        } else {
+            cluster.partition_client(client, member);
+        }
+    }
+    sleep(millis(rng.between(1_000, 15_000))).await;
+    cluster.heal().await;
+}
+
+/// Puts and deletes keys below `data/` while three faults affect `victim`.
+async fn write_during_faults(cluster: &Cluster, victim: &Client) {
+    let writer = machine(cluster, "writer").with_timeout(secs(1));
+    let mut rng = cluster.rng();
+    let writes = cluster.spawn(async move {
+        for number in 0.. {
+            let key = format!("data/{}", rng.between(0, 5));
+            let txn = match rng.between(0, 3) {
+                0 => Txn::new().then_delete(key),
+                _ => Txn::new().then_put(key, number.to_string()),
+            };
+
+            // Two events share each revision. A write may fail during a fault.
+            drop(writer.txn(txn.then_put("data/last", number.to_string())).await);
+            sleep(millis(rng.between(0, 600))).await;
+        }
+    });
+
+    let mut rng = cluster.rng();
+    for _ in 0..3 {
+        fail_any(cluster, victim, &mut rng).await;
+    }
+    writes.cancel();
+    sleep(secs(2)).await;
+}
+
+#[test]
+fn lock_survives_while_an_endpoint_can_reach_a_quorum() {
+    for member_count in [3, 5] {
+        Scenario::new().members(member_count).run(async |cluster| {
+            let holder = machine(&cluster, "holder");
+            let loss = holder.spawn_real(NO_DELAY, hold_lock);
+            sleep(secs(1)).await;
+
+            let mut rng = cluster.rng();
+            for _ in 0..3 {
+                fail_minority(&cluster, &holder, &mut rng).await;
+            }
+            assert!(!loss.is_finished());
+            assert_eq!(holder.get_prefix("jobs/").await.unwrap().len(), 1);
+        });
+    }
+}
+
+#[test]
+fn lock_survives_the_isolation_of_each_member() {
+    Scenario::new().run(async |cluster| {
+        let loss = machine(&cluster, "holder").spawn_real(NO_DELAY, hold_lock);
+        for member in cluster.members() {
+            sleep(secs(1)).await;
+            cluster.isolate(member);
+            sleep(TTL + secs(2)).await;
+            cluster.heal().await;
+        }
+        assert!(!loss.is_finished());
+    });
+}
+
+#[test]
+fn holder_reports_its_loss_before_another_client_acquires_the_lock() {
+    Scenario::new().run(async |cluster| {
+        let holder: Shared<Option<&str>> = Shared::default();
+        let acquisitions: Shared<usize> = Shared::default();
+        let mut rng = cluster.rng();
+        let mut contenders = Vec::new();
+        for name in ["alice", "bob", "carol"] {
+            let holder = holder.clone();
+            let acquisitions = acquisitions.clone();
+            let mut rng = cluster.rng();
+            let contend = async move |config| {
+                let mut client = connect(config).await;
+                loop {
+                    let Some(mut session) = lock(&mut client).await else { continue };
+                    let other = holder.lock().unwrap().replace(name);
+                    assert_eq!(other, None, "{name} acquired a lock that is held");
+                    *acquisitions.lock().unwrap() += 1;
+
+                    let loss = timeout(secs(rng.between(1, 30)), session.lost()).await;
+                    *holder.lock().unwrap() = None;
+                    if loss.is_none() {
+                        // If the release times out, the lease expires instead.
+                        drop(session.release(&mut client).await);
+                    }
+                }
+            };
+            contenders.push(machine(&cluster, name).spawn_real(NO_DELAY, contend));
+        }
+
+        for _ in 0..4 {
+            // The session allows for a leader whose clock is up to 1% fast.
+            cluster.clock_skew(cluster.leader().await, Skew::Rate(1.009));
+            sleep(millis(rng.between(0, 4_000))).await;
+
+            let victim = holder.lock().unwrap().unwrap_or("alice");
+            fail_any(&cluster, &machine(&cluster, victim), &mut rng).await;
+        }
+
+        // The lock still changes hands.
+        let before = *acquisitions.lock().unwrap();
+        eventually(secs(90), async || *acquisitions.lock().unwrap() > before).await;
+    });
+}
+
+#[test]
+fn holder_on_a_slow_link_keeps_the_lock_and_counts_the_ttl_from_its_request() {
+    Scenario::new().run(async |cluster| {
+        let holder = machine(&cluster, "holder");
+        let loss = holder.spawn_real(secs(2), hold_lock);
+        sleep(TTL).await;
+
+        let waiter = machine(&cluster, "waiter").spawn_real(NO_DELAY, async |config| {
+            lock(&mut connect(config).await).await.unwrap();
+            Instant::now()
+        });
+        sleep(TTL * 2).await;
+        assert!(!loss.is_finished());
+
+        for member in cluster.members() {
+            cluster.partition_client(&holder, member);
+        }
+        assert!(loss.await < waiter.await);
+    });
+}
+
+#[test]
+fn waiter_keeps_its_place_through_an_outage_longer_than_its_ttl() {
+    Scenario::new().members(1).run(async |cluster| {
+        let admin = cluster.client(0);
+        admin.put("jobs/holder", "").await.unwrap();
+        let waiter = machine(&cluster, "waiter")
+            .spawn_real(NO_DELAY, async |config| lock(&mut connect(config).await).await.is_some());
+        sleep(secs(1)).await;
+
+        cluster.crash(0);
+        sleep(TTL * 2).await;
+        cluster.heal().await;
+        sleep(TTL * 2).await;
+
+        admin.delete("jobs/holder").await.unwrap();
+        assert!(waiter.await);
+    });
+}
+
+#[test]
+fn keep_alive_of_a_partitioned_client_ends_before_the_lease_expires() {
+    Scenario::new().members(1).run(async |cluster| {
+        let admin = cluster.client(0);
+        let lease = admin.grant(TTL_SECS).await.unwrap();
+        let holder = machine(&cluster, "holder");
+        let loss = holder.spawn_real(NO_DELAY, async move |config| {
+            Session::resume(connect(config).await, lease, secs(3)).lost().await;
+        });
+        sleep(TTL * 2 + millis(cluster.rng().between(0, 4_000))).await;
+        assert!(!loss.is_finished());
+
+        cluster.partition_client(&holder, 0);
+        timeout(TTL, loss).await.expect("the loss should be reported within one TTL");
+        assert!(admin.time_to_live(lease).await.unwrap() >= 0);
+    });
+}
+
+#[test]
+fn holder_and_waiter_log_in_when_authentication_is_enabled() {
+    Scenario::new().members(1).run(async |cluster| {
+        let as_root = |config| Config { user: "root".into(), password: "root".into(), ..config };
+        let loss = machine(&cluster, "holder").spawn_real(NO_DELAY, |it| hold_lock(as_root(it)));
+        sleep(secs(1)).await;
+        let waiter = machine(&cluster, "waiter").spawn_real(NO_DELAY, async move |config| {
+            lock(&mut connect(as_root(config)).await).await.is_some()
+        });
+        sleep(secs(1)).await;
+
+        cluster.client(0).enable_auth().await.unwrap();
+        sleep(TTL * 2).await;
+        assert!(!loss.is_finished() && !waiter.is_finished());
+
+        loss.cancel();
+        assert!(waiter.await);
+    });
+}
+
+#[test]
+fn resumed_watch_delivers_exactly_the_events_of_the_model() {
+    Scenario::new().run(async |cluster| {
+        let watcher = machine(&cluster, "watcher");
+        let received: Shared<Vec<(String, i64)>> = Shared::default();
+        let sink = received.clone();
+        watcher.spawn_real(NO_DELAY, async move |config| {
+            let (key, range_end) = prefix_range(&"data/".into());
+            let create = pb::WatchCreateRequest { key, range_end, ..Default::default() };
+            let mut watch = ResumingWatch::new(connect(config).await, create);
+            loop {
+                // A progress notification moves the revision at which the watch resumes.
+                let response = watch.next().await.unwrap();
+                if !response.events.is_empty() {
+                    watch.progress_requests().notify_one();
+                }
+
+                for kv in response.events.into_iter().filter_map(|event| event.kv) {
+                    let key = String::from_utf8(kv.key.into()).unwrap();
+                    sink.lock().unwrap().push((key, kv.mod_revision));
+                }
+            }
+        });
+        sleep(secs(1)).await;
+
+        write_during_faults(&cluster, &watcher).await;
+        cluster.client(0).put("data/~end", "").await.unwrap();
+
+        // The checkers compare this second watch with the reference model.
+        let mut checked = cluster.client(0).watch_from("data/", 1).await.unwrap();
+        let mut expected: Vec<(String, i64)> = Vec::new();
+        while expected.last().is_none_or(|(key, _)| key != "data/~end") {
+            let event = checked.next().await.unwrap();
+            expected.push((event.key, event.revision));
+        }
+
+        eventually(secs(60), async || received.lock().unwrap().last() == expected.last()).await;
+        assert_eq!(*received.lock().unwrap(), expected);
+    });
+}
+
+#[test]
+fn watch_resumes_after_its_last_progress_notification() {
+    Scenario::new().members(1).run(async |cluster| {
+        let admin = cluster.client(0);
+        let response = machine(&cluster, "watcher").spawn_real(NO_DELAY, async |config| {
+            let key = "k".into();
+            let create =
+                pb::WatchCreateRequest { key, progress_notify: true, ..Default::default() };
+            let mut watch = ResumingWatch::new(connect(config).await, create);
+            loop {
+                let response = watch.next().await.unwrap();
+                if response.canceled || !response.events.is_empty() {
+                    return response;
+                }
+            }
+        });
+
+        sleep(secs(1)).await;
+        for _ in 0..3 {
+            admin.put("other", "").await.unwrap();
+        }
+        sleep(secs(3)).await;
+        admin.compact(admin.revision().await.unwrap()).await.unwrap();
+        cluster.crash(0);
+        cluster.heal().await;
+
+        eventually(secs(30), async || admin.put("k", "v").await.is_ok()).await;
+        let response = response.await;
+        assert_eq!((response.canceled, response.events.len()), (false, 1));
+    });
+}
+
+#[test]
+fn mirror_converges() {
+    Scenario::new().run(async |cluster| {
+        let admin = cluster.client(0);
+        admin.put("data/before", "v").await.unwrap();
+
+        let has_faults = Arc::new(AtomicBool::new(true));
+        let must_wait = has_faults.clone();
+        let mirror_machine = machine(&cluster, "mirror");
+        mirror_machine.spawn_real(NO_DELAY, async move |config| {
+            let client = connect(config).await;
+            let mut mirror = Mirror {
+                source: client.clone(),
+                destination: client,
+                source_prefix: "data/".into(),
+                dest_prefix: "copy/".into(),
+                ops_max: 128,
+                next_revision: 0,
+                copied: Arc::default(),
+            };
+            loop {
+                // Only a write with an unknown outcome may stop the mirror. Like an operator with
+                // `--rev`, restart it once that write can no longer be applied.
+                let Err(error) = mirror.run().await;
+                let MirrorError::Client(error) = error else { panic!("{error}") };
+                assert!(error.is_outage() && !error.is_unsent(), "{error}");
+                while must_wait.load(Ordering::Relaxed) {
+                    sleep(secs(1)).await;
+                }
+            }
+        });
+
+        write_during_faults(&cluster, &mirror_machine).await;
+        has_faults.store(false, Ordering::Relaxed);
+
+        let contents = async |prefix: &str| {
+            let kvs = admin.get_prefix(prefix).await.unwrap().into_iter();
+            Vec::from_iter(kvs.map(|kv| (kv.key.slice(prefix.len()..), kv.value)))
+        };
+        eventually(secs(60), async || contents("copy/").await == contents("data/").await).await;
+    });
+}
+
+#[test]
+fn writes_are_resent_only_if_a_stopping_member_refused_them() {
+    Scenario::new().run(async |cluster| {
+        let is_running = Arc::new(AtomicBool::new(true));
+        let should_write = is_running.clone();
+        let count = machine(&cluster, "writer").spawn_real(NO_DELAY, async move |config| {
+            let mut client = detcd_client::Client::connect(config).await.unwrap();
+            let mut count = 0;
+            while should_write.load(Ordering::Relaxed) {
+                client
+                    .call(pb::PutRequest { key: "k".into(), ..Default::default() })
+                    .await
+                    .unwrap();
+                count += 1;
+                sleep(millis(20)).await;
+            }
+            count
+        });
+
+        for member in cluster.members() {
+            sleep(millis(500)).await;
+            cluster.stop(member).await;
+            cluster.restart(member);
+            cluster.heal().await;
+        }
+        is_running.store(false, Ordering::Relaxed);
+
+        let count = count.await;
+        assert_eq!(cluster.client(0).get("k").await.unwrap().kv.unwrap().version, count);
+    });
+}
