@@ -84,6 +84,7 @@ fn single_trials() -> Vec<Trial> {
         trial("differential::users", differential::users),
         trial("disk_faults", faults::disk::run),
         trial("every_setting", command_line::every_setting::run),
+        trial("failure_matrix", clients::failures::run),
         trial_without_tools("fleets::well_behaved", clients::fleets::well_behaved),
         trial_without_tools("fleets::limits", clients::fleets::limits),
         trial("flag_syntax", clients::etcdctl::syntax::run),

@@ -75,9 +75,10 @@ fn clients(sh: &Shell) -> Result {
     cmd!(sh, "cargo build --bins").run()?;
     cmd!(sh, "{python} -B tests/external/python/patroni_restore.py target/debug").run()?;
 
-    // Debian's etcdctl predates the current endpoint syntax.
+    // Debian's etcdctl predates the current endpoint syntax and retry rules.
     sh.set_var("DETCD_ETCDCTL", tools::etcdctl_release(sh, tools::NEW_ETCD)?);
     external(sh, "flag_syntax").run()?;
+    external(sh, "failure_matrix").run()?;
 
     sh.set_var("DETCD_JARS", tools::java_libraries(sh));
     sh.set_var("DETCD_NODE_MODULES", tools::node_modules(sh));

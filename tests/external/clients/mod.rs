@@ -2,6 +2,7 @@
 
 mod comparison;
 pub(crate) mod etcdctl;
+pub(crate) mod failures;
 pub(crate) mod fleets;
 mod held_lock;
 pub(crate) mod libraries;
