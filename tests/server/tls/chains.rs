@@ -503,6 +503,12 @@ fn key_identifiers() -> Vec<Case> {
             let intermediate = outdated(issuer.clone()).signed_by(root);
             Chain::new(self_signed(root), leaf.signed_by(issuer) + &old_root + &intermediate, leaf)
         }),
+        custom("renewed intermediate, the old one sent along", Accepted, |root, issuer, leaf| {
+            let old = issuer.clone().key_ids(2, 1).expired().signed_by(root);
+            let new = issuer.clone().key_ids(3, 1).signed_by(root);
+            let sent = leaf.clone().key_ids(4, 2).signed_by(issuer) + &old + &new;
+            Chain::new(self_signed(root), sent, leaf)
+        }),
         custom("renewed root, forged intermediate", Rejected, |root, issuer, leaf| {
             let forged = outdated(issuer.clone()).signed_by(&same_name_ca(root));
             Chain::new(self_signed(root), leaf.signed_by(issuer) + &forged, leaf)

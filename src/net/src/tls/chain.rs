@@ -123,6 +123,10 @@ fn find_chain(
 
     match verify_with_aws_lc(leaf, &ordered, root, now) {
         Err(ChainError::UnknownIssuer) => verify_links(leaf, &ordered, root, now),
+        // A key identifier may have led AWS-LC to an expired CA whose renewal was sent too.
+        Err(error @ ChainError::NotCurrent(_)) => {
+            verify_links(leaf, &ordered, root, now).or(Err(error))
+        }
         result => result,
     }
 }
@@ -157,7 +161,8 @@ fn check_dates_and_extensions(certificate: &Certificate, now: u64) -> Result<(),
 ///
 /// Invariant: no rule that spans several certificates is skipped. The chain is rejected if a CA
 /// above the anchor has name constraints or an intermediate has policy rules, and `profile` checks
-/// path lengths and extended key usages on the whole chain.
+/// path lengths and extended key usages on the whole chain. Each CA's dates and critical extensions
+/// are checked either by AWS-LC, if it is the anchor, or by `check_separated_issuer`.
 fn verify_links(
     leaf: &Certificate,
     intermediates: &[&Certificate],
@@ -175,7 +180,8 @@ fn verify_links(
         }
 
         // Try only the first candidate, because the caller retries with the others in first place.
-        let is_new = |one: &Certificate| cas.iter().all(|ca| ca.key() != one.key());
+        let identity = |one: &Certificate| (one.0.subject().der(), one.key());
+        let is_new = |one: &Certificate| cas.iter().all(|ca| identity(ca) != identity(one));
         let candidate = intermediates.iter().find(|one| one.names_as_issuer(issuer) && is_new(one));
         let Some(&next) = candidate.filter(|one| one.0.is_signed_by(&issuer.0)) else { break };
         check_separated_issuer(issuer, now)?;
