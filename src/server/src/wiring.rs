@@ -183,6 +183,7 @@ impl ServerConfig {
             member_id: recovery.member_id,
             is_sole_founder: !recovery.was_forced
                 && recovery.cluster_id == cluster_id([recovery.member_id]),
+            is_initial_member: configured.get(recovery.member_id).is_some(),
             limits: self.limits.clone(),
             election_timeout: Duration::from_millis(self.election_ms),
             peer_urls: self.peer_urls(),

@@ -92,3 +92,19 @@ fn rollback_of_one_member_restarts_the_countdown() {
         assert!(status.contains(NO_COUNTDOWN), "{status}");
     });
 }
+
+/// An old build records no feature version for a cluster that it bootstraps with a member missing.
+#[test]
+fn added_member_neither_ends_nor_restarts_the_countdown() {
+    let scenario = with_old_members().spare_members(1);
+    scenario.configure(|plan| plan.options.old_feature_version = 1).run(async |cluster| {
+        upgrade_all(&cluster).await;
+        sleep(secs(20)).await;
+
+        cluster.client(0).add_member(3).await.unwrap();
+        sleep(secs(15)).await;
+
+        assert!(!is_raised(&cluster).await);
+        assert!((1.0..35.0).contains(&remaining_secs(&cluster, 0).await));
+    });
+}

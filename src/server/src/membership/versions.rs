@@ -69,7 +69,7 @@ impl VersionMonitor {
     /// Updates the cluster version and feature version. The leader raises the feature version once
     /// all members have been upgraded for `rollback_time`. Runs until the server stops.
     pub(crate) async fn run(self, rollback_time: Duration) {
-        let is_first_start = self.is_first_start();
+        let is_first_start = self.context.settings.is_initial_member && self.is_first_start();
         let mut has_seen_old_member = false;
         while self.lifecycle.stop_reason().is_none() {
             self.context.clock.sleep(INTERVAL).await;
@@ -84,12 +84,13 @@ impl VersionMonitor {
                     let deadline = self.context.clock.now() + resumed.unwrap_or(rollback_time);
                     self.peers.rollback_deadline.set(Some(deadline));
                 }
-                Upgrade::Complete => {}
+                // A member that was just added must not restart the countdown.
+                Upgrade::Complete | Upgrade::Unknown => {}
                 Upgrade::Incomplete => {
                     has_seen_old_member = true;
                     self.peers.rollback_deadline.set(None);
                 }
-                Upgrade::InUse | Upgrade::Unknown => self.peers.rollback_deadline.set(None),
+                Upgrade::InUse => self.peers.rollback_deadline.set(None),
             }
 
             if !self.status.view().is_leader {
@@ -109,8 +110,8 @@ impl VersionMonitor {
     }
 
     /// Sets the feature version of a new cluster in which a member was missing at the first
-    /// election, when `publish` would have set it. Only a member that is running for the first time
-    /// may do so, because a restarted one may have been upgraded.
+    /// election, when `publish` would have set it. Only an initial member that is running for the
+    /// first time may do so, because any other may follow an upgrade that can still be rolled back.
     async fn set_initial_feature_version(&self) {
         // A joining member may not have applied the feature version yet.
         let is_caught_up = self.lifecycle.member_state() == MemberState::Serving;
