@@ -62,3 +62,21 @@ fn missing_credentials_get_an_error_that_names_their_sources() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn malformed_settings_are_named() {
+    let cases = [
+        ("AWS_ENDPOINT", "127.0.0.1:1", "must begin with https://"),
+        ("AWS_ACCESS_KEY_ID", "key\n", "AWS_ACCESS_KEY_ID contains a line break"),
+        ("AWS_SECRET_ACCESS_KEY", "secret\n", "AWS_SECRET_ACCESS_KEY contains a line break"),
+    ];
+
+    for (name, value, words) in cases {
+        let mut command = harness::detcdctl("127.0.0.1:1");
+        command.env("AWS_ENDPOINT", "http://127.0.0.1:1").env(name, value);
+        let output = command.args(["archive", "list", "s3://bucket/prefix"]).output().unwrap();
+
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert!(error.contains(words), "{error}");
+    }
+}

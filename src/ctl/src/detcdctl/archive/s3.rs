@@ -37,6 +37,7 @@ impl S3 {
         }
 
         let builder = AmazonS3Builder::from_env();
+        check_settings(&builder)?;
         let skip_signature = builder.get_config_value(&AmazonS3ConfigKey::SkipSignature);
         let bucket = builder
             .with_bucket_name(bucket)
@@ -103,6 +104,26 @@ impl Store for S3 {
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move { self.bucket().await?.delete(&self.path(name)).await.map_err(to_io) })
     }
+}
+
+/// Checks for mistakes that would only make each request fail with "invalid format" or the like.
+fn check_settings(builder: &AmazonS3Builder) -> Result<()> {
+    use AmazonS3ConfigKey::{AccessKeyId, Endpoint, SecretAccessKey, Token};
+
+    if let Some(endpoint) = builder.get_config_value(&Endpoint)
+        && !endpoint.contains("://")
+    {
+        let text = format!("the S3 endpoint {endpoint} must begin with https:// or http://");
+        return Err(Failure::usage(text));
+    }
+
+    for key in [AccessKeyId, SecretAccessKey, Token] {
+        if builder.get_config_value(&key).is_some_and(|value| value.contains(['\n', '\r'])) {
+            let name = key.as_ref().to_uppercase();
+            return Err(Failure::usage(format!("{name} contains a line break: remove it")));
+        }
+    }
+    Ok(())
 }
 
 fn to_io(error: object_store::Error) -> io::Error {
