@@ -39,7 +39,7 @@ impl KeyQueue {
     /// the range response for its key, whose value is `value`, or `None` if the lease is gone.
     ///
     /// The lock is held until the session is [lost](Session::lost) or
-    /// [released](Session::release).
+    /// [released](KeyQueue::release).
     ///
     /// # Errors
     /// Returns `Error::Status` or `Error::Login` if a member rejects a request.
@@ -64,10 +64,25 @@ impl KeyQueue {
         Ok(if held.is_some() && session.confirm().await { held } else { None })
     }
 
+    /// Leaves the queue by revoking the lease. Returns whether the session's key existed until this
+    /// call. If it did, a lock that the session acquired was held without interruption.
+    ///
+    /// # Errors
+    /// Returns `Error::Timeout` after one TTL, and `Error::Status` or `Error::Login` if a member
+    /// rejects a request.
+    pub async fn release(&self, client: &mut Client, session: Session) -> Result<bool> {
+        let key = self.key(session.lease());
+        session.close(client, key).await
+    }
+
+    fn key(&self, lease: i64) -> Bytes {
+        [&self.prefix[..], format!("{lease:x}").as_bytes()].concat().into()
+    }
+
     /// Appends this lease's key to the queue unless it is already there, and returns the key. The
     /// condition makes the transaction idempotent, and therefore safe to resend.
     async fn join(&self, client: &mut Client, lease: i64, value: Bytes) -> Result<Bytes> {
-        let key = Bytes::from([&self.prefix[..], format!("{lease:x}").as_bytes()].concat());
+        let key = self.key(lease);
         let is_absent = Compare {
             key: key.clone(),
             target: CompareTarget::Create.into(),

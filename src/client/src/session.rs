@@ -5,7 +5,10 @@ use crate::error::{Error, Result};
 use crate::lease::Renewal;
 use crate::retry::Retry;
 use detcd_proto::Error::LeaseNotFound;
-use detcd_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveResponse, LeaseRevokeRequest};
+use detcd_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveResponse, LeaseRevokeRequest, RangeRequest,
+};
+use prost::bytes::Bytes;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -129,28 +132,27 @@ impl Session {
         drop(self.state.wait_for(State::is_gone).await);
     }
 
-    /// Revokes the lease, which deletes its keys. Returns `true` if the lease existed until this
-    /// call, and `false` if it had already expired or been revoked.
-    ///
-    /// # Errors
-    /// Returns `Error::Timeout` after one TTL, like clientv3's `Session.Close`, and `Error::Status`
-    /// or `Error::Login` if a member rejects the request.
-    pub async fn release(self, client: &mut Client) -> Result<bool> {
-        self.renewals.abort();
+    /// Revokes the lease, which deletes its keys. Returns whether `key` existed just before that.
+    /// Gives up after one TTL, like clientv3's `Session.Close`.
+    pub(crate) async fn close(self, client: &mut Client, key: Bytes) -> Result<bool> {
         let state = self.state.borrow().clone();
         if state.is_gone() {
             return Ok(false);
         }
 
-        let was_valid = state.is_valid();
-        let mut retry = Retry::persistent(PATIENCE_MAX);
-        let revoking = client.call_with(&mut retry, LeaseRevokeRequest { id: self.lease });
-        match timeout(state.ttl, revoking).await.unwrap_or(Err(Error::Timeout)) {
-            Ok(_) => Ok(true),
-            // An earlier attempt may have revoked the lease.
-            Err(error) if error.is(LeaseNotFound) => Ok(was_valid && retry.last_outage.is_some()),
-            Err(error) => Err(error),
-        }
+        // The revocation cannot tell us this: a repeated one also finds that the lease is gone.
+        let closing = async {
+            let read = RangeRequest { key, ..RangeRequest::default() };
+            let read = client.call_with(&mut Retry::persistent(PATIENCE_MAX), read).await;
+
+            self.renewals.abort();
+            let revoke = LeaseRevokeRequest { id: self.lease };
+            match client.call_with(&mut Retry::persistent(PATIENCE_MAX), revoke).await {
+                Err(error) if !error.is(LeaseNotFound) => Err(error),
+                _ => Ok(!read?.kvs.is_empty()),
+            }
+        };
+        timeout(state.ttl, closing).await.unwrap_or(Err(Error::Timeout))
     }
 }
 
@@ -214,6 +216,7 @@ async fn renew(client: &mut Client, lease: i64, state: &State) -> Result<Renewal
     let (renewal, other) = tokio::select! {
         biased;
         renewal = client.renew_with(&mut retry, lease) => return renewal,
+        // If another member rejects the renewal, the first one may still accept it.
         Ok(hedged) = hedge => hedged,
     };
     *client = other;

@@ -240,6 +240,10 @@ fn lock_command_reports_lease_loss_and_child_termination() {
     let lost = lock("--ttl=9", revoke);
     assert!(lost.stderr.contains("the lock may be lost"), "{lost}");
     assert_eq!(lost.status.code(), Some(1));
+
+    // Deleting the key breaks the lock, although the lease is still valid.
+    let broken = lock("--ttl=60", "$CTL --endpoints=$URL del $ETCD_LOCK_KEY");
+    assert_eq!(broken.status.code(), Some(1), "{broken}");
 }
 
 #[test]

@@ -156,7 +156,7 @@ fn holder_reports_its_loss_before_another_client_acquires_the_lock() {
                     *holder.lock().unwrap() = None;
                     if loss.is_none() {
                         // If the release times out, the lease expires instead.
-                        drop(session.release(&mut client).await);
+                        drop(KeyQueue::new(b"jobs").release(&mut client, session).await);
                     }
                 }
             };
@@ -253,6 +253,29 @@ fn holder_and_waiter_log_in_when_authentication_is_enabled() {
 
         loss.cancel();
         assert!(waiter.await);
+    });
+}
+
+#[test]
+fn release_reports_a_revoked_lock_after_a_failover() {
+    Scenario::new().run(async |cluster| {
+        let was_held = machine(&cluster, "holder").spawn_real(NO_DELAY, async |config| {
+            let mut client = connect(config).await;
+            let mut session = Session::grant(&mut client, 600).await.unwrap();
+            let queue = KeyQueue::new(b"jobs");
+            queue.acquire(&mut client, &mut session, "".into()).await.unwrap();
+
+            sleep(secs(30)).await;
+            queue.release(&mut client, session).await.unwrap()
+        });
+
+        sleep(secs(5)).await;
+        let admin = cluster.client(0);
+        let held = admin.get_prefix("jobs/").await.unwrap();
+        admin.revoke(held[0].lease).await.unwrap();
+        cluster.crash(0);
+
+        assert!(!was_held.await);
     });
 }
 

@@ -94,25 +94,26 @@ impl StopSignals {
 /// A process that waits for or holds a lock, or the leadership of an election.
 struct Contender {
     client: Client,
+    queue: KeyQueue,
     session: Session,
     signals: StopSignals,
     stderr: BackgroundWriter,
 }
 
 impl Contender {
-    /// Connects, and gets a lease of `ttl` seconds.
-    async fn start(options: &Options, ttl: i64) -> Result<Contender> {
+    /// Connects, and gets a lease of `ttl` seconds for the lock or election `name`.
+    async fn start(options: &Options, name: &[u8], ttl: i64) -> Result<Contender> {
         let stderr = BackgroundWriter::stderr();
         let mut client = Client::connect(options.session_config(&stderr)).await?;
         let session = Session::grant(&mut client, ttl).await?;
-        Ok(Contender { client, session, signals: StopSignals::listen(), stderr })
+        let queue = KeyQueue::new(name);
+        Ok(Contender { client, queue, session, signals: StopSignals::listen(), stderr })
     }
 
-    /// Waits until this process holds the lock or wins the election `name`, and returns the range
+    /// Waits until this process holds the lock or wins the election, and returns the range
     /// response for its key. Fails with the message `expired` if the lease expires first.
-    async fn acquire(&mut self, name: &[u8], value: Bytes, expired: &str) -> Result<RangeResponse> {
-        let queue = KeyQueue::new(name);
-        let acquiring = queue.acquire(&mut self.client, &mut self.session, value);
+    async fn acquire(&mut self, value: Bytes, expired: &str) -> Result<RangeResponse> {
+        let acquiring = self.queue.acquire(&mut self.client, &mut self.session, value);
         let held = self.signals.unless_stopped(acquiring).await.ok_or_else(canceled)??;
         held.ok_or_else(|| session_expired(expired))
     }
@@ -123,7 +124,8 @@ impl Contender {
         let stdout = BackgroundWriter::stdout();
         stdout.write(render_range(output, held, false));
 
-        if self.signals.unless_stopped(self.session.lost()).await.is_some() {
+        let is_lost = self.signals.unless_stopped(self.session.lost()).await.is_some();
+        if is_lost {
             return Err(session_expired(expired));
         }
         stdout.flush().await;
@@ -145,17 +147,18 @@ impl Contender {
     }
 
     /// Revokes the lease, so that the next holder need not wait for it to expire. Returns `outcome`
-    /// if that is a failure. Otherwise, succeeds only if the lease lasted until now.
+    /// if that is a failure. Otherwise, succeeds only if the lock was held until now.
     async fn release(mut self, outcome: Result<()>, expired: &str) -> Result<()> {
         // Another signal stops the wait for an unavailable cluster, unless it is merely a duplicate
-        // of the first, such as `timeout` sends.
+        // of the first, such as `timeout` sends. A new listener does not see earlier signals.
         let interrupted = async {
             sleep(Duration::from_secs(1)).await;
             StopSignals::listen().unless_stopped(pending::<()>()).await
         };
+        let releasing = self.queue.release(&mut self.client, self.session);
         let released = tokio::select! {
             biased;
-            released = self.session.release(&mut self.client) => released.map_err(Failure::from),
+            released = releasing => released.map_err(Failure::from),
             _ = interrupted => Err(canceled()),
         };
         self.stderr.flush().await;
@@ -184,8 +187,8 @@ pub(crate) async fn lock(args: Lock, options: &Options) -> Result<()> {
     options.output.reject_table()?;
     let ttl = if args.ttl > 0 { args.ttl } else { DEFAULT_TTL };
 
-    let mut contender = Contender::start(options, ttl).await?;
-    let outcome = match contender.acquire(name, Bytes::new(), "mutex: session is expired").await {
+    let mut contender = Contender::start(options, name, ttl).await?;
+    let outcome = match contender.acquire(Bytes::new(), "mutex: session is expired").await {
         Ok(held) if program.is_empty() => {
             return contender.hold(&held, options.output, EXPIRED).await;
         }
@@ -247,8 +250,8 @@ pub(crate) async fn elect(args: Elect, options: &Options) -> Result<()> {
     options.output.reject_table()?;
     let Some(value) = proposal else { return observe(name, options).await };
 
-    let mut contender = Contender::start(options, DEFAULT_TTL).await?;
-    match contender.acquire(name, value, EXPIRED).await {
+    let mut contender = Contender::start(options, name, DEFAULT_TTL).await?;
+    match contender.acquire(value, EXPIRED).await {
         Ok(won) => contender.hold(&won, options.output, EXPIRED).await,
         Err(failure) => contender.release(Err(failure), EXPIRED).await,
     }
