@@ -42,9 +42,12 @@ pub struct Mirror {
 /// Why a mirror stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum MirrorError {
-    /// A request failed.
+    /// A read from the source failed.
     #[error(transparent)]
-    Client(#[from] Error),
+    Source(Error),
+    /// A write to the destination failed.
+    #[error(transparent)]
+    Destination(Error),
     /// The source canceled the watch with this reason, for example after a compaction.
     #[error("{0}")]
     Canceled(String),
@@ -64,27 +67,30 @@ impl Mirror {
         let (key, range_end) = prefix_range(&self.source_prefix);
         let start_revision = self.next_revision;
         let create = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
-        let mut watch = ResumingWatch::new(self.source.clone(), create);
+
+        // As in etcdctl. A new stream would start after the last event, which may be compacted.
+        let mut watch = ResumingWatch::new(self.source.clone(), create).waiting_for_leader();
         loop {
-            let response = watch.next().await?;
+            let response = watch.next().await.map_err(MirrorError::Source)?;
             if response.canceled {
                 return Err(MirrorError::Canceled(cancel_reason(&response)));
             }
 
             for events in response.events.chunk_by(|left, right| revision(left) == revision(right))
             {
-                self.replay(events).await?;
+                self.replay(events).await.map_err(MirrorError::Destination)?;
                 self.next_revision = revision(&events[0]) + 1;
             }
         }
     }
 
     /// Copies all keys at a single revision, and returns that revision.
-    async fn copy_all(&mut self) -> Result<i64> {
+    async fn copy_all(&mut self) -> Result<i64, MirrorError> {
         let (key, range_end) = prefix_range(&self.source_prefix);
         let mut request = RangeRequest { key, range_end, limit: PAGE_KEYS, ..Default::default() };
         loop {
-            let page = self.source.call_persistently(request.clone()).await?;
+            let page = self.source.call_persistently(request.clone()).await;
+            let page = page.map_err(MirrorError::Source)?;
             if request.revision == 0 {
                 request.revision = page.header.unwrap_or_default().revision;
             }
@@ -92,7 +98,10 @@ impl Mirror {
             // One put per key, because a batch could exceed the destination's unknown limits.
             for kv in &page.kvs {
                 let put = self.put(kv);
-                self.destination.call_without_timeout(put).await?;
+                self.destination
+                    .call_without_timeout(put)
+                    .await
+                    .map_err(MirrorError::Destination)?;
                 self.copied.fetch_add(1, Ordering::Relaxed);
             }
 

@@ -3,7 +3,7 @@
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::retry::{ATTEMPT_TIMEOUT, Retry};
-use crate::watch::Watch;
+use crate::watch::{Watch, WithoutLeader};
 use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -14,6 +14,7 @@ pub struct ResumingWatch {
     client: Client,
     /// The request for the next stream. It starts at the first revision that was not delivered.
     create: WatchCreateRequest,
+    without_leader: WithoutLeader,
     stream: Option<Watch>,
     progress_requests: Arc<Notify>,
 }
@@ -21,7 +22,18 @@ pub struct ResumingWatch {
 impl ResumingWatch {
     /// Creates a watch, which is opened by the first call to [`ResumingWatch::next`].
     pub fn new(client: Client, create: WatchCreateRequest) -> ResumingWatch {
-        ResumingWatch { client, create, stream: None, progress_requests: Arc::default() }
+        ResumingWatch {
+            client,
+            create,
+            without_leader: WithoutLeader::Fail,
+            stream: None,
+            progress_requests: Arc::default(),
+        }
+    }
+
+    /// Keeps the stream open while its member has no leader, instead of failing over.
+    pub(crate) fn waiting_for_leader(self) -> ResumingWatch {
+        ResumingWatch { without_leader: WithoutLeader::Wait, ..self }
     }
 
     /// A handle whose `notify_one` requests a progress notification, even while `next` is waiting.
@@ -47,7 +59,8 @@ impl ResumingWatch {
                 }
             };
 
-            // A member reports a stale token by canceling the watch.
+            // A member reports a stale token by canceling the watch, so the retry policy examines
+            // the reason. If it has no remedy, the cancellation is final.
             if response.canceled {
                 self.stream = None;
                 let error = Status::unknown(&response.cancel_reason).into();
@@ -77,7 +90,8 @@ impl ResumingWatch {
     async fn receive(&mut self, retry: &mut Retry) -> Result<WatchResponse> {
         let Some(stream) = &mut self.stream else {
             let opening = async {
-                let mut stream = self.client.watch(self.create.clone()).await?;
+                let create = self.create.clone();
+                let mut stream = self.client.open_watch(create, self.without_leader).await?;
                 let response = stream.message().await?.ok_or_else(stream_ended)?;
                 Ok((stream, response))
             };

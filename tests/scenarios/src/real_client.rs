@@ -352,6 +352,44 @@ fn watch_resumes_after_its_last_progress_notification() {
     });
 }
 
+/// A mirror from `data/` to `copy/` in the cluster of `client`.
+fn mirror_within(client: detcd_client::Client) -> Mirror {
+    Mirror {
+        source: client.clone(),
+        destination: client,
+        source_prefix: "data/".into(),
+        dest_prefix: "copy/".into(),
+        ops_max: 128,
+        next_revision: 0,
+        copied: Arc::default(),
+    }
+}
+
+#[test]
+fn mirror_of_a_quiet_prefix_survives_compaction_and_quorum_loss() {
+    Scenario::new().run(async |cluster| {
+        let admin = cluster.client(0);
+        cluster.failover_client(&[0]).named("mirror").spawn_real(NO_DELAY, async |config| {
+            let Err(error) = mirror_within(connect(config).await).run().await;
+            panic!("{error}");
+        });
+
+        sleep(secs(3)).await;
+        for _ in 0..3 {
+            admin.put("other", "").await.unwrap();
+        }
+        admin.compact(admin.revision().await.unwrap()).await.unwrap();
+        cluster.crash(1);
+        cluster.crash(2);
+        sleep(secs(15)).await;
+        cluster.heal().await;
+        sleep(secs(10)).await;
+
+        admin.put("data/k", "v").await.unwrap();
+        eventually(secs(30), async || !admin.get_prefix("copy/").await.unwrap().is_empty()).await;
+    });
+}
+
 #[test]
 fn mirror_converges() {
     Scenario::new().run(async |cluster| {
@@ -362,21 +400,12 @@ fn mirror_converges() {
         let must_wait = has_faults.clone();
         let mirror_machine = machine(&cluster, "mirror");
         mirror_machine.spawn_real(NO_DELAY, async move |config| {
-            let client = connect(config).await;
-            let mut mirror = Mirror {
-                source: client.clone(),
-                destination: client,
-                source_prefix: "data/".into(),
-                dest_prefix: "copy/".into(),
-                ops_max: 128,
-                next_revision: 0,
-                copied: Arc::default(),
-            };
+            let mut mirror = mirror_within(connect(config).await);
             loop {
                 // Only a write with an unknown outcome may stop the mirror. Like an operator with
                 // `--rev`, restart it once that write can no longer be applied.
                 let Err(error) = mirror.run().await;
-                let MirrorError::Client(error) = error else { panic!("{error}") };
+                let MirrorError::Destination(error) = error else { panic!("{error}") };
                 assert!(error.is_outage() && !error.is_unsent(), "{error}");
                 while must_wait.load(Ordering::Relaxed) {
                     sleep(secs(1)).await;

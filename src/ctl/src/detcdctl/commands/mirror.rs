@@ -79,9 +79,10 @@ pub(crate) async fn mirror(args: MakeMirror, options: &Options) -> Result<()> {
         token: String::new(),
         ..options.client.clone()
     };
-    let destination = Client::connect(dest_config.clone()).await.map_err(|error| {
-        Failure::from(error).or_because(Cause::Destination(Box::new(dest_config)))
-    })?;
+    let dest_failure = |error: detcd_client::Error| {
+        Failure::from(error).or_because(Cause::Destination(Box::new(dest_config.clone())))
+    };
+    let destination = Client::connect(dest_config.clone()).await.map_err(dest_failure)?;
 
     let replaces_prefix = args.no_dest_prefix || has_dest_prefix;
     let dest_prefix = if replaces_prefix { args.dest_prefix } else { args.prefix.clone() };
@@ -98,7 +99,8 @@ pub(crate) async fn mirror(args: MakeMirror, options: &Options) -> Result<()> {
 
     let Err(error) = mirror.run().await;
     Err(match error {
-        MirrorError::Client(error) => error.into(),
+        MirrorError::Source(error) => error.into(),
+        MirrorError::Destination(error) => dest_failure(error),
         MirrorError::Canceled(reason) => Failure::canceled(&reason),
     })
 }
