@@ -29,8 +29,8 @@ const SEE_DOCTOR: &str = "See `detcdctl doctor`.";
 const DOCTOR: &str = "Check the cluster with `detcdctl doctor`, then try again.";
 const RESPONDING_WITH_FAULTS: &str = "The member is responding, but its cluster has a fault. A \
     write that timed out may still be applied.";
-const RESPONDING: &str = "The member is responding now. Try again with a longer --command-timeout. \
-    A write that timed out may have been applied.";
+const RESPONDING: &str = "The member is responding now. A write may have been applied, so check \
+    before you repeat it. If the request timed out, use a longer --command-timeout.";
 const UNRESPONSIVE: &str = "The member accepts connections but does not respond in time. It may be \
     paused or overloaded, or its link may be too slow for the load. List all members in \
     --endpoints.";

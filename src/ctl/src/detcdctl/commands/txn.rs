@@ -116,15 +116,20 @@ fn read(input: &mut dyn BufRead, prompts: bool) -> Result<TxnRequest> {
         }
 
         loop {
-            // An input that ends early may be truncated, so it must not be sent.
-            let line = read_line(input)?.ok_or_else(|| bad_input("EOF"))?;
-            if let Some(section) = Section::from_heading(&line) {
+            let raw_line = read_line(input)?;
+            let line = trim(&raw_line);
+            if let Some(section) = Section::from_heading(line) {
                 return read_with_headings(input, section, txn);
+            }
+
+            // An input that ends early may be truncated, so it must not be sent.
+            if !raw_line.ends_with(b"\n") {
+                return Err(bad_input("EOF"));
             }
             if line.is_empty() {
                 break;
             }
-            section.add_line(&line, &mut txn)?;
+            section.add_line(line, &mut txn)?;
         }
     }
     Ok(txn)
@@ -136,25 +141,31 @@ fn read_with_headings(
     mut section: Section,
     mut txn: TxnRequest,
 ) -> Result<TxnRequest> {
-    while let Some(line) = read_line(input)? {
-        if let Some(next) = Section::from_heading(&line) {
+    loop {
+        let raw_line = read_line(input)?;
+        if raw_line.is_empty() {
+            return Ok(txn);
+        }
+
+        let line = trim(&raw_line);
+        if let Some(next) = Section::from_heading(line) {
             section = next;
         } else if !line.is_empty() {
-            section.add_line(&line, &mut txn)?;
+            section.add_line(line, &mut txn)?;
         }
     }
-    Ok(txn)
 }
 
-/// The next line, which need not be UTF-8; `None` at the end of the input.
-fn read_line(input: &mut dyn BufRead) -> Result<Option<Vec<u8>>> {
+/// The next line with its newline, if any. It need not be UTF-8, and is empty at the end of input.
+fn read_line(input: &mut dyn BufRead) -> Result<Vec<u8>> {
     let mut line = Vec::new();
-    if input.read_until(b'\n', &mut line)? == 0 {
-        return Ok(None);
-    }
+    input.read_until(b'\n', &mut line)?;
+    Ok(line)
+}
 
-    // Like Go's `TrimSpace`, this removes Unicode whitespace too.
-    Ok(Some(str::from_utf8(&line).map_or(line.trim_ascii(), |text| text.trim().as_bytes()).into()))
+/// Like Go's `TrimSpace`, this removes Unicode whitespace too.
+fn trim(line: &[u8]) -> &[u8] {
+    str::from_utf8(line).map_or(line.trim_ascii(), |text| text.trim().as_bytes())
 }
 
 fn bad_input(text: impl Into<String>) -> Failure {
@@ -169,12 +180,19 @@ struct ComparisonParts<'a> {
     value: Vec<u8>,
 }
 
+/// Splits a leading Go string literal, in double quotes or backquotes, from the rest of `text`.
+fn go_string(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+    let Some(raw) = text.strip_prefix(b"`") else { return unquote(text) };
+    let (string, rest) = split_before(raw, |byte| *byte == b'`');
+    Some((string.to_vec(), rest.strip_prefix(b"`")?))
+}
+
 fn split_comparison(line: &[u8]) -> Option<ComparisonParts<'_>> {
     let (target, rest) = split_before(line, |byte| *byte == b'(');
-    let (key, rest) = unquote(rest.strip_prefix(b"(")?)?;
+    let (key, rest) = go_string(rest.strip_prefix(b"(")?)?;
     let rest = rest.strip_prefix(b")")?.trim_ascii_start();
-    let (operator, rest) = split_before(rest, |byte| b" \t\"".contains(byte));
-    let (value, rest) = unquote(rest.trim_ascii_start())?;
+    let (operator, rest) = split_before(rest, |byte| b" \t\"`".contains(byte));
+    let (value, rest) = go_string(rest.trim_ascii_start())?;
     if !rest.is_empty() {
         return None;
     }
@@ -262,6 +280,7 @@ mod tests {
         assert_eq!(parsed("\n\nput k\n\n").unwrap_err().code, 128);
         // Input that ends early is rejected, because it may have been truncated.
         assert_eq!(parsed("\n\nput k v\n").unwrap_err().text, "EOF");
+        assert_eq!(parsed("\nput k v\n\n  ").unwrap_err().text, "EOF");
     }
 
     #[test]
@@ -282,6 +301,7 @@ mod tests {
         let compare = comparison(br#"mod("a\x00") != "5""#).unwrap();
         assert_eq!((&compare.key[..], compare.result()), (&b"a\0"[..], CompareResult::NotEqual));
         assert_eq!(compare.target_union, Some(TargetUnion::ModRevision(5)));
+        assert_eq!(comparison(br"mod(`a\n`) != `5`").unwrap().key, r"a\n");
         let lease = comparison(br#"lease("a") = "1f""#).unwrap();
         assert_eq!(lease.target_union, Some(TargetUnion::Lease(31)));
         for text in ["mod(a) = \"5\"", "mod(\"a\") ~ \"5\"", "mod(\"a\") = 5", "mod(\"a\") = \"x\""]
