@@ -471,14 +471,8 @@ pub fn restore_as<'a>(
         }
         let (files, last_revision) = writer.finish().await?;
 
-        let mut revision = last_revision.max(decoded.compact_revision).max(1);
-        let mut compact_revision = decoded.compact_revision;
-        if let Some(bump) = options.bump_revision {
-            let raised = i64::try_from(bump).ok().and_then(|bump| revision.checked_add(bump));
-            revision = raised.ok_or(RestoreError::RevisionOverflow)?;
-            compact_revision = revision;
-        }
-        check_first_revision(revision)?;
+        let Restored { revision, compact_revision } =
+            first_revisions(last_revision, decoded.compact_revision, options.bump_revision)?;
 
         // As in etcd, the new cluster begins as if one entry had added each member.
         let cluster_id = id.finish(&members, Restored { revision, compact_revision }, &decoded);
@@ -515,6 +509,23 @@ pub fn restore_as<'a>(
             alarms,
         })
     })
+}
+
+/// The revisions at which the restored store starts. A `bump` also compacts all history.
+fn first_revisions(
+    last_revision: i64,
+    mut compact_revision: i64,
+    bump: Option<u64>,
+) -> Result<Restored, RestoreError> {
+    let mut revision = last_revision.max(compact_revision).max(1);
+    if let Some(bump) = bump {
+        let raised = i64::try_from(bump).ok().and_then(|bump| revision.checked_add(bump));
+        revision = raised.ok_or(RestoreError::RevisionOverflow)?;
+        compact_revision = revision;
+    }
+
+    check_first_revision(revision)?;
+    Ok(Restored { revision, compact_revision })
 }
 
 /// Creates an empty log that begins after `index`.

@@ -157,11 +157,7 @@ impl Salvage {
         }
 
         let hard_state = log.salvaged_hard_state();
-        let is_alone = match vote {
-            Some(vote) => Some(vote.is_alone),
-            None if is_known_sole_voter => Some(true),
-            None => None,
-        };
+        let is_alone = vote.map(|vote| vote.is_alone).or(is_known_sole_voter.then_some(true));
         Ok(Salvage {
             is_alone,
             metadata,
