@@ -18,6 +18,8 @@ pub struct Log {
     pub level: LogLevel,
     /// `--log-format` is `json`, not `console`.
     pub is_json: bool,
+    /// Whether `--log-format` was given. If not, a terminal gets the console format.
+    pub has_explicit_format: bool,
     /// `--log-outputs`. Empty if the log is discarded.
     pub outputs: BTreeSet<LogOutput>,
     /// Rotation settings for the log file, if rotation is enabled.
@@ -136,6 +138,7 @@ impl Log {
         Ok(Log {
             level: level(&flags.log_level)?,
             is_json: is_json(&flags.log_format)?,
+            has_explicit_format: false,
             outputs: names.iter().map(|name| output(name)).collect::<Result<_, _>>()?,
             rotation,
         })

@@ -266,6 +266,7 @@ impl Config {
     pub fn new(given: ExplicitFlags) -> Result<Config, ConfigError> {
         let flags = raw::parse(given.values.clone()).map_err(SettingError::Flag)?;
         let mut config = flags.to_config(&given)?;
+        config.log.has_explicit_format = given.values.contains_key("log-format");
         config.warnings.splice(0..0, given.warnings.iter().map(Warning::to_string));
         config.warn_about_plain_urls();
         config.check()?;

@@ -2,7 +2,8 @@
 //! `DETCD_PROGRAM`.
 
 use super::script::{TIMEOUT, WAIT, prepare_script, start_script};
-use harness::{Run, eventually, skip};
+use harness::terminal::Terminal;
+use harness::{Run, eventually, free_ports, scratch_dir, skip};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -33,6 +34,31 @@ async fn every_output_gets_each_line_as_in_etcd() {
     let line = text.lines().find(|line| line.contains(READY)).unwrap();
     let columns: Vec<&str> = line.split('\t').collect();
     assert_eq!((columns[1], columns[3]), ("info", READY));
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs util-linux's `script`")]
+fn terminal_gets_the_console_format_unless_a_format_is_given() {
+    for (flag, is_json) in [("", false), ("--log-format=json", true)] {
+        let dir = scratch_dir("terminal").unwrap();
+        let ports = free_ports(2).unwrap();
+        let client_url = format!("http://127.0.0.1:{}", ports[0]);
+        let line = format!(
+            "{} --data-dir={} --listen-client-urls={client_url} \
+             --advertise-client-urls={client_url} --listen-peer-urls=http://127.0.0.1:{} {flag}",
+            harness::binary("detcd"),
+            dir.display(),
+            ports[1]
+        );
+
+        let mut terminal = Terminal::start(&line, 400, 100).unwrap();
+        let screen = terminal.wait_for(|text| text.contains(READY), || {});
+        terminal.press("\x03").unwrap();
+        terminal.wait_exit().unwrap();
+
+        assert_eq!(screen.contains(r#""level":"info""#), is_json, "{screen}");
+        fs::remove_dir_all(dir).unwrap();
+    }
 }
 
 #[test]

@@ -2,9 +2,11 @@
 //! machine's address and memory limit.
 
 use detcd_config::flags::{FLAGS, variable};
+use detcd_config::log::LogOutput;
 use detcd_config::settings::{Config, MEMORY_BYTES_MIN};
 use detcd_env::platform;
 use std::ffi::OsString;
+use std::io::{IsTerminal, stderr};
 use std::net::{IpAddr, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 
@@ -32,6 +34,12 @@ pub(super) fn complete(mut config: Config) -> Config {
     if config.memory_limit_bytes.is_none() {
         let found = platform::current().memory_limit_bytes();
         config.memory_limit_bytes = found.map(|bytes| bytes.max(MEMORY_BYTES_MIN));
+    }
+
+    // A person reads the log if it goes only to a terminal.
+    let is_only_stderr = config.log.outputs.iter().eq([&LogOutput::Stderr]);
+    if !config.log.has_explicit_format && is_only_stderr && stderr().is_terminal() {
+        config.log.is_json = false;
     }
 
     if cfg!(debug_assertions) {
