@@ -179,7 +179,14 @@ impl Archive {
     pub(crate) async fn claim(&self, writer: i64) -> Result<()> {
         let name = Name::Writer(writer).to_string();
         let created = self.store.create(&name, seal(&name, &[])).await;
-        created.map_err(|error| store_error("write", &name, error))
+        created.map_err(|error| store_error("write", &name, error))?;
+
+        // Some S3 servers, such as Garage, ignore the condition. Claims are never deleted, so a
+        // second write can succeed only on such a server.
+        match self.store.create(&name, seal(&name, &[])).await {
+            Ok(()) => Err(Error::NoConditionalWrites),
+            Err(_) => Ok(()),
+        }
     }
 
     /// Fails with [`Error::Superseded`] if another archiver has started after `writer`.

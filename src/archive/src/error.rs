@@ -154,6 +154,12 @@ pub enum Error {
     /// Another archiver has started on the same store.
     #[error("stopping because another archiver has taken over this archive")]
     Superseded,
+    /// The store overwrote a file that it was asked to create.
+    #[error(
+        "the S3 server ignores conditional writes (If-None-Match), so two archivers could corrupt \
+         the archive: use a server that supports them"
+    )]
+    NoConditionalWrites,
     /// The cluster no longer has this revision.
     #[error("the cluster has compacted revision {0}")]
     Compacted(i64),

@@ -10,8 +10,9 @@ use detcd_proto::mvccpb::{self, KeyValue};
 use detcd_storage::BackupFile;
 use detcd_storage::bbolt::Writer;
 use futures::executor::block_on;
+use futures::future::BoxFuture;
 use prost::Message;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -372,6 +373,37 @@ fn superseded_archiver_cannot_delete() {
     block_on(fixture.archive.claim(2)).unwrap();
     block_on(fixture.archive.claim(2)).unwrap_err();
     assert!(matches!(fixture.clean_up(0), Err(Error::Superseded)));
+}
+
+/// A store that overwrites existing files, like an S3 server that ignores `If-None-Match`.
+struct Overwriting(Arc<dyn Store>);
+
+impl Store for Overwriting {
+    fn list(&self) -> BoxFuture<'_, io::Result<Vec<String>>> {
+        self.0.list()
+    }
+
+    fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Bytes>> {
+        self.0.read(name)
+    }
+
+    fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            drop(self.0.delete(name).await);
+            self.0.create(name, contents).await
+        })
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<()>> {
+        self.0.delete(name)
+    }
+}
+
+#[test]
+fn store_without_conditional_writes_cannot_be_claimed() {
+    let mut archive = Fixture::up_to(1).archive;
+    archive.store = Arc::new(Overwriting(archive.store));
+    assert!(matches!(block_on(archive.claim(2)), Err(Error::NoConditionalWrites)));
 }
 
 #[test]

@@ -64,6 +64,21 @@ fn missing_credentials_get_an_error_that_names_their_sources() -> Result<()> {
 }
 
 #[test]
+fn unknown_ca_is_named() {
+    // Any TLS server with a self-signed certificate will do, because the handshake fails.
+    let mut cluster = harness::Cluster::prepare(&crate::binary(), 1, &["--auto-tls"]).unwrap();
+    let url = cluster.members[0].client_url.replace("http:", "https:");
+    cluster.members[0].client_url.clone_from(&url);
+    cluster.spawn(0).unwrap();
+
+    let mut command = detcdctl(&url);
+    command.env("AWS_ENDPOINT", &url).env("AWS_SKIP_SIGNATURE", "true");
+    command.env_remove("AWS_CA_BUNDLE").args(["archive", "list", "s3://bucket/prefix"]);
+    let wait = harness::Wait::up_to(std::time::Duration::from_secs(40));
+    harness::eventually(wait, "the advice", || command.run().stderr.contains("set AWS_CA_BUNDLE"));
+}
+
+#[test]
 fn malformed_settings_are_named() {
     let cases = [
         ("AWS_ENDPOINT", "127.0.0.1:1", "must begin with https://"),

@@ -200,6 +200,10 @@ fn is_misconfiguration(error: &Error, config: &Config) -> bool {
     }
     matches!(
         error,
-        Error::OtherCluster { .. } | Error::Diverged(_) | Error::Superseded | Error::NewerFormat(_)
+        Error::OtherCluster { .. }
+            | Error::Diverged(_)
+            | Error::Superseded
+            | Error::NewerFormat(_)
+            | Error::NoConditionalWrites
     )
 }

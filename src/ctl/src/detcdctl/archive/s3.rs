@@ -142,6 +142,10 @@ fn to_io(error: object_store::Error) -> io::Error {
         (Some(code), Some(message)) => {
             io::Error::new(kind, format!("S3 returned {code}: {message}"))
         }
+        _ if text.contains("UnknownIssuer") => io::Error::new(
+            kind,
+            "the S3 server's certificate is signed by an unknown CA: set AWS_CA_BUNDLE to that CA",
+        ),
         _ => io::Error::new(kind, format!("S3: {text}")),
     }
 }
