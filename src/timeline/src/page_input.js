@@ -334,7 +334,7 @@ function listen() {
   for (const button of document.querySelectorAll("[data-do]")) {
     button.addEventListener("click", actions[button.dataset.do]);
   }
-  document.querySelector('[data-do="broken"]').disabled = !data.violation;
+  document.querySelector('[data-do="broken"]').hidden = !data.violation;
 
   document.addEventListener("keydown", (event) => {
     if (event.target === filter) {

@@ -91,7 +91,8 @@ fn piped_output_is_one_plain_screen() {
     let cluster = start(1, &[]);
     let screen = stdout_of(&cluster.endpoints()[0], "top", "");
     assert!(screen.starts_with("1 of 1 members responding, led by m0"), "{screen}");
-    assert!(screen.contains("\nclients  ") && screen.contains(":127.0.0.1 "), "{screen}");
+    assert!(screen.contains("\nclients  127.0.0.1 "), "{screen}");
+    assert!(!screen.contains("unauthenticated:"), "{screen}");
     assert!(screen.is_ascii() && screen.lines().all(|line| line.len() <= 80), "{screen}");
     assert_eq!(run("127.0.0.1:1", &split_args("top"), "").status.code(), Some(1));
 }

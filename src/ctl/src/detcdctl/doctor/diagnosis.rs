@@ -308,12 +308,17 @@ fn p99_seconds(metrics: &Metrics, name: &str) -> f64 {
 /// `is_diagnosed` is set, reporting current slowness is left to the flight recording diagnosis.
 fn check_speed(name: &str, metrics: &Metrics, is_diagnosed: bool, now: f64, report: &mut Report) {
     let sync = p99_seconds(metrics, "etcd_disk_wal_fsync_duration_seconds");
-    if sync > SYNC_SECONDS_MAX {
+    let mean = metrics.value_or_zero("etcd_disk_wal_fsync_duration_seconds_sum")
+        / metrics.value_or_zero("etcd_disk_wal_fsync_duration_seconds_count");
+
+    // The percentile is rounded up to a bucket bound, and bounds double. In the bucket that
+    // contains the limit, only the mean can show that the limit is exceeded.
+    if sync > 2.0 * SYNC_SECONDS_MAX || (sync > SYNC_SECONDS_MAX && mean > SYNC_SECONDS_MAX) {
         let ms = sync * 1000.0;
         let message = if is_diagnosed {
-            format!("{name}: p99 fsync latency since startup is {ms:.0} ms.")
+            format!("{name}: p99 fsync latency since startup is up to {ms:.0} ms.")
         } else {
-            format!("{name}: its disk is slow, with a p99 fsync latency of {ms:.0} ms.")
+            format!("{name}: its disk is slow, with a p99 fsync latency of up to {ms:.0} ms.")
         };
         let remedy = "Every write waits for an fsync. Use a dedicated local SSD.";
         report.add(Warning, NO_LEADER, message, remedy);

@@ -21,7 +21,8 @@ const METRICS_WINDOW: Duration = Duration::from_mins(1);
 /// If a latency has had no new samples for this long, it is shown with its age and is no longer
 /// marked as healthy.
 const STALE_AFTER: Duration = Duration::from_secs(5);
-const COMMIT_SECONDS_MAX: f64 = 0.025;
+/// The threshold for backend commits in `alerts.yaml`.
+const COMMIT_SECONDS_MAX: f64 = 0.25;
 const LEADER_CHANGES_MAX: f64 = 2.0;
 
 /// The panel's contents. Tables are lists of rows, with headings in the first row and column.
@@ -186,7 +187,7 @@ fn headline(fetched: &Fetched, diagnosis: &Diagnosis, history: &MetricHistory) -
     } else if !has_leader {
         Level::Bad.cell("No member reports a leader.")
     } else if diagnosis.open().next().is_some() {
-        Level::Warn.cell("A fault is active, but no outage was detected.")
+        Level::Warn.cell("A fault is active, but there is no outage now.")
     } else if !fetched.observations.unreached.is_empty() {
         Level::Warn.cell("No known faults, but some members are not responding to detcdctl.")
     } else {

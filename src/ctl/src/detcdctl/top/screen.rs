@@ -239,13 +239,13 @@ fn clients(cluster: &Cluster<'_>) -> Line<'static> {
     let mut loads = BTreeMap::<&str, ClientLoad>::new();
     for metrics in cluster.samples().filter_map(|sample| sample.probe.metrics.as_ref()) {
         for (client, action) in metrics.limited_clients() {
-            loads.entry(client).or_default().action = Some(action);
+            loads.entry(host_or_name(client)).or_default().action = Some(action);
         }
         for (client, calls) in metrics.by_client("detcd_client_requests", "") {
-            loads.entry(client).or_default().calls_per_second += calls as u64;
+            loads.entry(host_or_name(client)).or_default().calls_per_second += calls as u64;
         }
         for (client, held) in metrics.by_client("detcd_client_bytes", "") {
-            loads.entry(client).or_default().held_bytes += held as u64;
+            loads.entry(host_or_name(client)).or_default().held_bytes += held as u64;
         }
     }
     if loads.is_empty() {
@@ -268,6 +268,12 @@ fn clients(cluster: &Cluster<'_>) -> Line<'static> {
         });
     }
     Line::from(spans)
+}
+
+/// The name to show for a client. Connections from one host count as unauthenticated until their
+/// first request, so both kinds are shown as that host.
+fn host_or_name(client: &str) -> &str {
+    client.strip_prefix("address:").or(client.strip_prefix("unauthenticated:")).unwrap_or(client)
 }
 
 /// Lists the busiest keys, with bars scaled to the busiest.

@@ -192,6 +192,20 @@ fn reports_slow_disk() {
 }
 
 #[test]
+fn fsync_latency_just_below_the_limit_is_not_reported() {
+    let probes = |total_secs: u32| {
+        cluster_with_metrics_on_m2(&format!(
+            "etcd_disk_wal_fsync_duration_seconds_bucket{{le=\"0.016\"}} 1000\n\
+             etcd_disk_wal_fsync_duration_seconds_count 1000\n\
+             etcd_disk_wal_fsync_duration_seconds_sum {total_secs}"
+        ))
+    };
+
+    assert!(findings(&probes(9)).is_empty());
+    assert_reports(&probes(15), "up to 16 ms");
+}
+
+#[test]
 fn reports_memory_alarm_and_unequal_limits() {
     let out_of_memory = "detcd_key_memory_bytes 40\n\
                          detcd_key_memory_quota_bytes 40\n\
