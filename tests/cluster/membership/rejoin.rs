@@ -38,8 +38,9 @@ async fn unsafe_rejoin_changes_nothing() {
     Command::new("cp").arg("-r").args([&dir, &copy]).run_ok();
     assert_rejected(rejoin_with(&urls[0], &copy, &peer_url), &copy, "running in another process");
 
+    let other_url = &cluster.members[1].peer_url.clone();
+    assert_rejected(rejoin_with(&urls[0], &dir, other_url), &dir, "--peer-urls is wrong");
     cluster.kill(2).unwrap();
-    let other_url = &cluster.members[1].peer_url;
     assert_rejected(rejoin_with(&urls[0], &dir, other_url), &dir, "--peer-urls is wrong");
 
     // An empty directory does not say which member it replaces.

@@ -111,8 +111,8 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Refuses to promote an unknown member or a lagging learner. In strict mode, enough voters
-    /// must also have started.
+    /// Refuses to promote an unknown member or a lagging learner. In strict mode, the learner
+    /// must also be connected, and enough voters must have started.
     fn check_promote(&self, id: NodeId) -> Result<()> {
         let matched = (self.health)(id).matched.unwrap_or(0);
         if self.members.get(id).is_none() {
@@ -121,7 +121,10 @@ impl Cluster<'_> {
 
         // As in etcd, a learner must have 90 % of the leader's log.
         let is_behind = u128::from(matched) * 10 < u128::from(self.leader.last_index) * 9;
-        if self.members.learners().contains(&id) && is_behind {
+        // Unlike etcd, do not trust the index of a learner that has since stopped. As the second
+        // voter, it would cost the cluster its quorum.
+        let is_down = self.options.strict && !self.is_connected(id);
+        if self.members.learners().contains(&id) && (is_behind || is_down) {
             return Err(Error::LearnerNotReady);
         }
         if self.options.strict && !self.members.may_promote() {
@@ -267,7 +270,7 @@ mod tests {
         let mut members = started(3);
         members.apply(&change(ConfChangeKind::AddLearner, 9));
         let at = |matched, members: &Members| {
-            let health = |_| Health { connected: None, matched };
+            let health = |_| Health { connected: Some(Duration::ZERO), matched };
             check(&change(promote, 9), members, LEADER, MembershipOptions::default(), health)
         };
 
@@ -278,6 +281,17 @@ mod tests {
         // Member 7 does not exist, and member 2 is already a voter.
         assert_eq!(check_with_down(promote, 7, &members, &[]), Err(Error::MemberNotFound));
         assert_eq!(check_with_down(promote, 2, &members, &[]), Err(Error::MemberNotLearner));
+    }
+
+    #[test]
+    fn learner_that_is_down_is_not_promoted() {
+        let mut members = started(1);
+        members.apply(&change(ConfChangeKind::AddLearner, 9));
+
+        let promote = change(ConfChangeKind::Promote, 9);
+        let health = |_| Health { connected: None, matched: Some(LEADER.last_index) };
+        let checked = check(&promote, &members, LEADER, MembershipOptions::default(), health);
+        assert_eq!(checked, Err(Error::LearnerNotReady));
     }
 
     #[test]

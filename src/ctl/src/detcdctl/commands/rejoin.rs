@@ -100,14 +100,13 @@ pub(super) async fn rejoin(args: Rejoin, peer_urls: Vec<String>, options: &Optio
     let cluster_id = listed.header.unwrap_or_default().cluster_id;
     let old = member_at(&listed.members, &peer_urls);
 
-    let Some(locks) = lock(&args.directories).await? else {
-        return finish_running(old, &mut client, options).await;
-    };
+    let locks = lock(&args.directories).await?;
     match args.directories.owner().await {
         Some(owner) => check_owner(owner, cluster_id, &listed.members, old)?,
         None if old.is_none() => check_all_running(&listed.members, options).await?,
         None => {}
     }
+    let Some(locks) = locks else { return finish_running(old, &mut client, options).await };
 
     if let Some(old) = old {
         check_stopped(old, options).await?;
