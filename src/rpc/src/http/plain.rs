@@ -405,18 +405,17 @@ fn observe_state(pages: &Pages) {
 async fn health(pages: &Pages, query: &Query<'_>) -> Response<Body> {
     let excluded: Vec<String> = query.all("exclude").collect();
     let serializable = query.all("serializable").next().as_deref() == Some("true");
-    let reason = health::unhealthy(pages, &excluded, serializable).await;
     let metrics = &pages.metrics;
-    match reason {
+
+    // A check that the client abandons counts as failed.
+    let mut counter = scopeguard::guard(&metrics.health_failures, |counter| counter.inc());
+    match health::unhealthy(pages, &excluded, serializable).await {
         None => {
-            metrics.health_success.inc();
+            *counter = &metrics.health_success;
             let text = "{\"health\":\"true\",\"reason\":\"\"}".to_string();
             reply(StatusCode::OK, PLAIN, text)
         }
-        Some(reason) => {
-            metrics.health_failures.inc();
-            unhealthy(&reason)
-        }
+        Some(reason) => unhealthy(&reason),
     }
 }
 
@@ -442,8 +441,12 @@ async fn probe(
             continue;
         }
 
+        // A check that the client abandons counts as failed.
+        let record = |has_passed| health::record(&pages.metrics, kind, name, has_passed);
+        let mut has_passed = scopeguard::guard(false, record);
         let failure = check.run(kind, pages).await;
-        health::record(&pages.metrics, kind, name, failure.is_none());
+        *has_passed = failure.is_none();
+
         let line = match failure {
             None => writeln!(text, "[+]{name} ok"),
             Some(error) => {
