@@ -2,7 +2,7 @@
 //!
 //! Unlike tutorials, runbooks start from a broken cluster. Each scenario in `testdata/runbooks/`
 //! breaks a cluster and then lists the sections to follow. `machines.sh` emulates three machines
-//! with the Debian package installed.
+//! with the Debian package installed, secured with mTLS and RBAC as in the tutorial.
 
 use super::markdown::{self, Example};
 use super::pages;
@@ -11,22 +11,31 @@ use harness::scratch_dir;
 use std::path::Path;
 use std::{fs, io};
 
-pub(crate) const SCENARIOS: [&str; 7] = [
+pub(crate) const SCENARIOS: [&str; 9] = [
     "majority_down",
     "lost_and_recovering",
     "hole_in_the_best_log",
     "single_member",
     "restore",
+    "revision_bump",
+    "corrupt_alarm",
     "archive",
     "wal_dir",
 ];
-const RUNBOOKS: [&str; 4] = ["no-leader", "corruption", "disaster", "data-loss"];
+/// The pages that scenarios can follow, each with its directory in `docs/`.
+const PAGES: [(&str, &str); 5] = [
+    ("runbooks", "no-leader"),
+    ("runbooks", "corruption"),
+    ("runbooks", "disaster"),
+    ("runbooks", "data-loss"),
+    ("tutorials", "secure"),
+];
 const SOURCE: &str = env!("CARGO_MANIFEST_DIR");
 
 pub(crate) fn check(scenario: &str) -> Result<()> {
     let dir = scratch_dir("runbook")?;
-    for runbook in RUNBOOKS {
-        write_sections(runbook, &dir)?;
+    for (part, name) in PAGES {
+        write_sections(part, name, &dir)?;
     }
 
     let scripts = format!("{SOURCE}/tests/external/testdata/runbooks");
@@ -39,15 +48,15 @@ pub(crate) fn check(scenario: &str) -> Result<()> {
 }
 
 /// Writes the commands in each section to a file with a name like `disaster: Restore a backup`.
-fn write_sections(runbook: &str, dir: &Path) -> io::Result<()> {
-    let page = fs::read_to_string(format!("{SOURCE}/docs/runbooks/{runbook}.md"))?;
+fn write_sections(part: &str, name: &str, dir: &Path) -> io::Result<()> {
+    let page = fs::read_to_string(format!("{SOURCE}/docs/{part}/{name}.md"))?;
     for section in page.split("\n##") {
         let heading = section.lines().next().unwrap_or_default().trim_start_matches(['#', ' ']);
         let examples = markdown::examples(section);
         let commands: String = examples.into_iter().map(|example| example.commands).collect();
 
         if !commands.is_empty() {
-            fs::write(dir.join(format!("{runbook}: {heading}")), commands)?;
+            fs::write(dir.join(format!("{name}: {heading}")), commands)?;
         }
     }
     Ok(())

@@ -10,7 +10,7 @@ on 3 follow 'disaster: Compare the reports' | expect '^best     m2' '^next     R
 on 2 follow 'disaster: Force a new cluster'
 on 2 await_log 'removes all other members.*127.0.0.3:2380'
 
-RUNNING=127.0.0.2:2379
+RUNNING=https://127.0.0.2:2379
 on 1 follow 'disaster: Rejoin the cluster'
 
 # Both voters are needed for a quorum, so a repeated command must leave this one running.

@@ -2,6 +2,7 @@
 #
 # Machine N is the directory mN with the address 127.0.0.N. The unit and data directory come from
 # packaging/. The test has neither systemd nor a second user, so systemctl and chown are stubbed.
+# Every cluster uses mTLS on both ports and has RBAC enabled.
 
 set -E -o pipefail
 trap 'echo "failed: $BASH_COMMAND"; tail -n 8 m?/log' ERR
@@ -10,12 +11,13 @@ DATA=$(sed -n 's/^data-dir: \///p' "$SOURCE/packaging/detcd.yaml")
 
 # Runs a command with the variables of a machine.
 on() { # on N COMMAND...
-  local -x NAME=m$1 PEER_URL=http://127.0.0.$1:2380 CLIENT_URL=http://127.0.0.$1:2379
+  local -x NAME=m$1 PEER_URL=https://127.0.0.$1:2380 CLIENT_URL=https://127.0.0.$1:2379
+  local -x ETCDCTL_ENDPOINTS=$CLIENT_URL
   "${@:2}"
 }
 
 # Rewrites absolute paths on stdin to point into the machine's directory.
-relocate() { sed -E "s# /(var|etc)/# $PWD/$NAME/\1/#g; s#/usr/bin/##"; }
+relocate() { sed -E "s#([ =])/(var|etc)/#\1$PWD/$NAME/\2/#g; s#/usr/bin/##"; }
 
 # Runs the commands in a runbook section.
 follow() { # follow 'PAGE: HEADING'
@@ -77,6 +79,7 @@ await_log() { # await_log TEXT
 
 configure() {
   mkdir -p $NAME/etc/detcd
+  cp ca.crt peer-ca.crt $NAME{,-peer}.{crt,key} $NAME/etc/detcd
   relocate > $NAME/etc/detcd/detcd.yaml <<END
 name: $NAME
 data-dir: /$DATA
@@ -85,14 +88,32 @@ advertise-client-urls: $CLIENT_URL
 listen-peer-urls: $PEER_URL
 initial-advertise-peer-urls: $PEER_URL
 initial-cluster: $ALL
+client-transport-security:
+  cert-file: /etc/detcd/$NAME.crt
+  key-file: /etc/detcd/$NAME.key
+  trusted-ca-file: /etc/detcd/ca.crt
+  client-cert-auth: true
+peer-transport-security:
+  cert-file: /etc/detcd/$NAME-peer.crt
+  key-file: /etc/detcd/$NAME-peer.key
+  trusted-ca-file: /etc/detcd/peer-ca.crt
+  client-cert-auth: true
 $MORE_SETTINGS
 END
 }
 
 start_cluster() { # start_cluster SIZE
-  ALL=$(seq $1 | sed 's#.*#m&=http://127.0.0.&:2380#' | paste -s -d ,)
+  ALL=$(seq $1 | sed 's#.*#m&=https://127.0.0.&:2380#' | paste -s -d ,)
   for n in $(seq $1); do on $n configure; on $n systemctl start --no-block detcd; done
+  NAME=m1 follow 'no-leader: Connect to the cluster'
   for n in $(seq $1); do on $n await_serving; done
+  NAME=m1 follow 'secure: Enable authentication and RBAC'
+}
+
+# Adds the user `admin`, who has the root role and logs in with a password.
+add_admin() {
+  detcdctl user add admin:secret
+  detcdctl user grant-role admin root
 }
 
 # Leaves three stopped members: m3 with 5 keys and the others with 30.
@@ -110,8 +131,10 @@ put_keys() { # put_keys FIRST LAST
   for key in $(seq $1 $2); do detcdctl --endpoints $CLIENT_URL put key/$key value-$key. > /dev/null; done
 }
 
+# Also checks that RBAC is still enforced.
 expect_keys() { # expect_keys COUNT
   await_serving
+  (detcdctl --cert alice.crt --key alice.key get key/1 2>&1 || true) | expect 'permission denied'
   detcdctl --endpoints $CLIENT_URL get --prefix key/ --count-only -w fields | expect "\"Count\" : $1\$"
 }
 
@@ -131,3 +154,5 @@ corrupt_put() { # corrupt_put KEY_NUMBER
 
 # Changes if any file or directory of the machine's data is written.
 fingerprint() { find $NAME/var -printf '%p %s %C@\n' | sort | cksum; }
+
+on 1 follow 'secure: Generate certificates'
