@@ -6,7 +6,7 @@ use detcd_proto::Error;
 const ANOTHER_MEMBER: &str = "Try again with all members listed in --endpoints.";
 const LOG_IN_AGAIN: &str = "Log in again with --user or a new --auth-jwt-token.";
 const CORRUPT: &str =
-    "Use another member. `detcdctl doctor` identifies the corrupt one: docs/runbooks/corruption.md";
+    "Run `detcdctl doctor` to identify the corrupt member: docs/runbooks/corruption.md";
 
 /// The hint for each API error. Unlisted errors, such as timeouts, have many possible causes, so
 /// `hint.rs` probes the endpoints instead.
