@@ -22,7 +22,6 @@ for n in 1 2; do on $n systemctl kill detcd; done
 (on 3 with_password snapshot save during.db 2>&1 || true) | expect '^Error'
 test ! -e during.db
 
-rm survivor.db
 on 3 follow 'no-leader: Export data without a quorum'
 on 3 detcdctl get --consistency=s key/30 | expect value-30
 
