@@ -11,6 +11,7 @@
 
 mod audit;
 mod blocked_outputs;
+mod health_checks;
 mod log_messages;
 mod log_outputs;
 mod metric_values;

@@ -1,6 +1,6 @@
 //! Members that are joining, recovering or shutting down (`docs/reference/member-states.md`).
 
-use crate::support::{assert_keys, has_state, key, put_keys, restart_and_wait, wait_for_state};
+use crate::support::{assert_keys, has_state, key, put_keys, restart_and_wait};
 use sim_scenario::*;
 
 #[test]

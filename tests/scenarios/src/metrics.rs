@@ -42,22 +42,6 @@ fn abandoned_requests_count_toward_latency() {
 }
 
 #[test]
-fn abandoned_health_checks_count_as_failed() {
-    Scenario::new().members(2).run(async |cluster| {
-        let leader = cluster.leader().await;
-        let client = cluster.client(leader).with_timeout(millis(200));
-
-        cluster.crash(1 - leader);
-        client.http_get("/health").await.unwrap_err();
-        client.http_get("/readyz/linearizable_read").await.unwrap_err();
-        sleep(millis(100)).await;
-
-        assert_eq!(client.metric("etcd_server_health_failures").await.unwrap(), 1.0);
-        assert_eq!(client.metric("etcd_server_healthchecks_total").await.unwrap(), 1.0);
-    });
-}
-
-#[test]
 fn canceled_and_rejected_requests_are_counted() {
     Scenario::new().members(2).run(async |cluster| {
         let client = cluster.client(0);
