@@ -6,7 +6,7 @@ use crate::tools::{conda, require, work};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 use xshell::{Cmd, Shell, cmd};
 
@@ -16,6 +16,8 @@ pub(crate) const CHILD: &str = "run-image";
 const IMAGE: &str = "example.test/detcd";
 /// New namespaces guarantee free ports and that the members exit with the stage.
 const UNSHARE: [&str; 5] = ["--mount", "--net", "--pid", "--fork", "--mount-proc"];
+/// How long the archiver may take to store its first base snapshot.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Builds the release in `dir` under the work directory and returns its path.
 pub(crate) fn make(sh: &Shell, dir: &str) -> Result<PathBuf> {
@@ -114,9 +116,40 @@ pub(crate) fn in_namespaces(sh: &Shell) -> Result {
     let found = inside(sh, "m1", &[], "detcdctl --endpoints=localhost:12379 doctor").read()?;
     assert!(found.contains("3 of 3 members respond"), "{found}");
 
+    check_archive_commands(sh)?;
     for member in &MEMBERS {
         member.check_files(sh)?;
     }
+    Ok(())
+}
+
+/// Runs the commands of `docs/reference/archive.md` without `--scratch-dir`, so that those which
+/// only read the archive need the image's `/tmp`.
+fn check_archive_commands(sh: &Shell) -> Result {
+    let detcdctl = |words: &str| {
+        inside(sh, "m1", &[], &format!("detcdctl --endpoints=localhost:12379 {words}"))
+    };
+    let mut archiver = Command::from(detcdctl("archive run vault")).spawn()?;
+
+    let deadline = Instant::now() + ARCHIVE_TIMEOUT;
+    while let Err(error) = detcdctl("archive get vault kept --at latest").run() {
+        if let Some(status) = archiver.try_wait()? {
+            return Err(format!("the archiver exited: {status}").into());
+        }
+        if Instant::now() > deadline {
+            return Err(error.into());
+        }
+        thread::sleep(Duration::from_secs(1));
+    }
+
+    detcdctl("archive list vault").run()?;
+    detcdctl("archive verify vault").run()?;
+    detcdctl("archive restore vault archived.db --at latest").run()?;
+
+    // Revision 2 is the first write to the cluster.
+    detcdctl("put kept no").run()?;
+    detcdctl("undo kept --to 2 --archive vault --yes").run()?;
+    assert_eq!(detcdctl("get kept --print-value-only").read()?, "yes");
     Ok(())
 }
 
@@ -188,13 +221,15 @@ impl Member {
         Ok(Command::from(inside(sh, &name, self.options, &line)).spawn()?)
     }
 
-    /// Checks data directory ownership, and that the container has the CA bundle and licenses.
+    /// Checks the data directory's owner, the mode of `/tmp`, the CA bundle and the licenses.
     fn check_files(&self, sh: &Shell) -> Result {
         let name = self.name();
         let root = containers(sh).args(["mount", &name]).read()?;
 
         let data = fs::metadata(format!("{root}/{}/member", self.data_dir))?;
         assert_eq!(data.uid(), self.user_id, "{name}");
+        let tmp_mode = fs::metadata(format!("{root}/tmp"))?.mode() & 0o7777;
+        assert!(tmp_mode == 0o1777, "/tmp has mode {tmp_mode:o}");
         assert!(fs::read_to_string(format!("{root}{PUBLIC_CAS}"))?.contains("BEGIN CERTIFICATE"));
         assert!(fs::exists(format!("{root}/usr/share/doc/detcd/licenses/crates.txt"))?);
         Ok(())

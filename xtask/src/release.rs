@@ -157,6 +157,8 @@ impl<'a> Release<'a> {
         let context = staging.join("context");
         let bin = sh.create_dir(context.join("bin"))?;
         sh.create_dir(context.join("empty"))?;
+        let tmp = sh.create_dir(context.join("root/tmp"))?;
+        cmd!(sh, "chmod 1777 {tmp}").run()?;
         sh.copy_file("LICENSE", &context)?;
         cmd!(sh, "cp -R").arg(licenses::DIR).arg(&context).run()?;
         sh.copy_file(PUBLIC_CAS, &context)?;
