@@ -9,6 +9,8 @@ use std::path::Path;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const ARCHIVE: &str = "/var/lib/detcd-archive";
 const READ: &str = "detcdctl get account --print-value-only";
+/// Prints whether the member is running, and whether it starts at boot.
+const STATE: &str = "echo $(systemctl is-active detcd) $(systemctl is-enabled detcd)";
 /// The runbook variables for the package's default configuration.
 const MEMBER: &str =
     "NAME=default PEER_URL=http://localhost:2380 ALL=default=http://localhost:2380";
@@ -20,12 +22,14 @@ pub(crate) fn from_install_to_purge() -> Result<()> {
 
     // A member that started before it was configured would stay in a cluster of its own.
     guest.run("apt install -y ./new.deb; test ! -e /var/lib/detcd/default.etcd")?;
+    guest.expect(STATE, "inactive disabled")?;
     guest.run("echo 'audit-log: /var/log/detcd/audit.log' >> /etc/detcd/detcd.yaml")?;
     guest.run(quote("operations/install.md", "systemctl enable --now detcd")?)?;
     guest.expect("systemctl is-active detcd", "active")?;
     guest.expect("cd /usr/lib/systemd/system; systemd-analyze verify ./detcd*", "")?;
     guest.run("detcdctl put account 100; detcdctl doctor")?;
-    guest.wait_for("test -e /var/log/detcd/audit.log")?;
+    guest.run("detcdctl role add auditor")?;
+    guest.wait_for("grep RoleAdd /var/log/detcd/audit.log")?;
     enable_backups(guest)?;
 
     restarts_after_a_crash(guest)?;
@@ -67,6 +71,7 @@ pub(crate) fn upgrade_and_back() -> Result<()> {
     ensure!(!old_version.starts_with(&new_prefix), "the last release is {old_version} too");
 
     guest.run("apt install -y ./new.deb; detcdctl endpoint health")?;
+    guest.expect(STATE, "active enabled")?;
     let new_version = running_version(guest)?;
     ensure!(new_version.starts_with(&new_prefix), "running {new_version} after the upgrade");
     let archiver = guest.run("readlink /proc/$(systemctl show -P MainPID detcd-archive)/exe")?;
@@ -81,6 +86,29 @@ pub(crate) fn upgrade_and_back() -> Result<()> {
     let version = running_version(guest)?;
     ensure!(version == old_version, "running {version} after the downgrade");
     guest.expect(&format!("{READ} --command-timeout=60s --dial-timeout=60s"), "200")
+}
+
+/// Puts the WAL outside the state directory, which `ProtectSystem=strict` denies by default.
+pub(crate) fn separate_wal_dir() -> Result<()> {
+    let debian = Debian::boot()?;
+    let guest = &debian.guest;
+
+    guest.run(
+        "apt install -y ./new.deb
+        install -d -o detcd -g detcd -m 700 /srv/wal
+        echo 'wal-dir: /srv/wal' >> /etc/detcd/detcd.yaml
+        systemctl start --no-block detcd",
+    )?;
+    guest.wait_for("journalctl -u detcd -o cat | grep -i 'read-only file system'")?;
+
+    guest.run(
+        "systemctl stop detcd
+        mkdir /etc/systemd/system/detcd.service.d; cd $_
+        printf '[Service]\\nReadWritePaths=/srv/wal\\n' > override.conf
+        systemctl daemon-reload; systemctl reset-failed; systemctl start detcd",
+    )?;
+    guest.run("detcdctl put account 100; grep -r account /srv/wal; systemctl restart detcd")?;
+    guest.expect(READ, "100")
 }
 
 /// Checks that `commands` appear in a manual page and returns them.
