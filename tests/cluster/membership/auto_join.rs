@@ -214,7 +214,7 @@ async fn dead_learner_blocks_joins_only_with_explicit_max_learners() {
 }
 
 #[tokio::test]
-async fn a_member_that_has_lost_only_its_log_recovers_under_its_id() {
+async fn a_member_that_has_lost_only_its_log_is_not_replaced_automatically() {
     let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     let urls = cluster.endpoints();
     let before = members(&urls[0]).await;
@@ -223,7 +223,6 @@ async fn a_member_that_has_lost_only_its_log_recovers_under_its_id() {
     std::fs::remove_dir_all(cluster.members[2].dir.join("member/wal")).unwrap();
     cluster.spawn_with(2, &[AUTO_JOIN]).unwrap();
 
-    cluster.wait_for_log(2, "WAL is damaged", WAIT).await;
-    wait_voters_ready(&urls).await;
-    assert_eq!(members(&urls[2]).await, before);
+    cluster.wait_for_log(2, "detcdctl member rejoin", WAIT).await;
+    assert_eq!(members(&urls[0]).await, before);
 }

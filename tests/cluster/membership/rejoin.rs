@@ -2,9 +2,10 @@
 
 use crate::support::client::put;
 use crate::support::members::{move_leader, start_three_members};
+use crate::support::metrics::{metric_value, metrics_page};
 use crate::support::timeouts::LONG_TIMEOUT;
 use crate::support::tools::{ctl, rejoin};
-use harness::{Cluster, Run, detcdctl};
+use harness::{Cluster, Run, Wait, detcdctl, eventually};
 use std::path::Path;
 use std::process::Command;
 
@@ -43,10 +44,14 @@ async fn unsafe_rejoin_changes_nothing() {
     cluster.kill(2).unwrap();
     assert_rejected(rejoin_with(&urls[0], &dir, other_url), &dir, "--peer-urls is wrong");
 
-    // An empty directory does not say which member it replaces.
+    // An empty directory does not say which member it replaces. Wait until m2 counts as down.
+    for url in &urls[..2] {
+        let has_noticed = || metric_value(&metrics_page(url), "etcd_network_active_peers") < 2.0;
+        eventually(Wait::up_to(LONG_TIMEOUT), "the peer is inactive", has_noticed);
+    }
     let empty = dir.with_extension("empty");
-    let output = rejoin_with(&urls[0], &empty, "http://127.0.0.1:1").output().unwrap();
-    assert!(String::from_utf8_lossy(&output.stderr).contains("is down") && !empty.exists());
+    let output = rejoin_with(&urls[0], &empty, "http://127.0.0.1:1").run();
+    assert!(output.stderr.contains("is down") && !empty.exists(), "{output}");
 
     let other_cluster = Cluster::start(&crate::binary(), 1, &[]).unwrap();
     let wrong_endpoint = &other_cluster.members[0].client_url;
