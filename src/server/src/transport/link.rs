@@ -134,7 +134,13 @@ impl Link {
                     peer.activity().received_at,
                 );
             }
-            Err(failures) => peer.log.not_found(failures),
+            Err(failures) => {
+                // The other cluster may not list this member, and so never connect to it.
+                if failures.iter().any(|failure| failure.error.contains(CLUSTER_ID_MISMATCH)) {
+                    peer.record_foreign();
+                }
+                peer.log.not_found(failures);
+            }
         }
         result
     }
@@ -376,10 +382,6 @@ impl Link {
             Ok(closed) if closed.removed => self.peer.report_own_removal(),
             Ok(_) => {}
             Err(status) if status.code() == Code::FailedPrecondition => {
-                // The other cluster may not list this member, and so never connect to it.
-                if status.message().contains(CLUSTER_ID_MISMATCH) {
-                    self.peer.record_foreign();
-                }
                 self.peer.log.rejected_by_peer(status.message());
             }
             Err(status) => {
