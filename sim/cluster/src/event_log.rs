@@ -64,6 +64,10 @@ pub struct MemberView {
     pub(crate) window: CatchUpWindow,
     /// When it last began to receive a snapshot.
     pub(crate) transfer_began_at: Nanos,
+    /// The share of the leader's retention for that transfer that writes have used up since.
+    pub(crate) used_retention: f64,
+    /// Writes used up the retention for the transfer before that one.
+    pub(crate) was_outrun: bool,
     /// Index of the most recently installed snapshot, or 0 if none.
     pub(crate) installed: u64,
     /// When it began to receive that snapshot.

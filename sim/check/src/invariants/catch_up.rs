@@ -17,6 +17,8 @@ const ENTRY_OVERHEAD_BYTES: u64 = 24;
 pub struct CatchUpWindow {
     entries_max: u64,
     bytes_max: u64,
+    /// How many bytes of new entries the member must retain for a snapshot that it is sending.
+    transfer_bytes_max: u64,
     /// The member may have dropped the entries up to this index. It never decreases, because an
     /// offer can arrive after its sender has restarted.
     dropped: u64,
@@ -30,6 +32,12 @@ impl CatchUpWindow {
     pub fn configure(&mut self, options: &Options) {
         self.entries_max = options.checkpoints.keep_entries;
         self.bytes_max = options.checkpoints.keep_bytes;
+        self.transfer_bytes_max = 4 * options.checkpoints.log_bytes;
+    }
+
+    /// The share of the retention for a snapshot transfer that one new entry uses up.
+    pub fn transfer_share(&self, data_bytes: usize) -> f64 {
+        (data_bytes as u64 + ENTRY_OVERHEAD_BYTES) as f64 / self.transfer_bytes_max as f64
     }
 
     /// Records that the member has loaded a state, and may have no entries up to its `index`.

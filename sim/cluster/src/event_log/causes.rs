@@ -127,7 +127,10 @@ impl SharedEventLog {
                 // may not retain them.
                 let has_followed_log = view.applied > view.installed;
                 let fell_behind_again = has_followed_log && !condition.is_fault_free(member);
-                (Guarantee::NoSpuriousSnapshot, has_new_fault || fell_behind_again)
+
+                // The leader's retention is bounded, so heavy writes can outrun a transfer.
+                let was_outrun = view.was_outrun && !has_followed_log;
+                (Guarantee::NoSpuriousSnapshot, has_new_fault || fell_behind_again || was_outrun)
             }
             Event::DiskFull { full: true } => {
                 (Guarantee::NoSpuriousAlarm, has(condition.full, member))

@@ -64,7 +64,7 @@ impl Recorder for MemberRecorder {
     /// Records the request of log entry `index` for the model, checks that every member's build
     /// supports it, and wakes the faults that wait for such a request.
     fn applying(&self, index: u64, data: &[u8]) {
-        self.event_log.lock().members[self.member].window.applied(index, data.len());
+        transfer::applied(self.member, index, data.len(), &mut self.event_log.lock().members);
         let Ok(request) = raftpb::Request::decode(data) else { return };
         let Some(op) = &request.op else { return };
 

@@ -17,9 +17,22 @@ pub(crate) fn record(at: Nanos, step: Transfer, view: &mut MemberView, coverage:
         Transfer::Begun => {
             view.is_receiving_snapshot = true;
             view.transfer_began_at = at;
+            view.was_outrun = std::mem::take(&mut view.used_retention) > 1.0;
         }
         Transfer::Resumed => coverage.reach("snapshot transfer resumed"),
         Transfer::Ended => view.is_receiving_snapshot = false,
+    }
+}
+
+/// Records that `member` has applied an entry. A leader must retain it for its snapshot transfers.
+pub(crate) fn applied(member: usize, index: u64, data_bytes: usize, members: &mut [MemberView]) {
+    members[member].window.applied(index, data_bytes);
+
+    if members[member].is_leader {
+        let share = members[member].window.transfer_share(data_bytes);
+        for view in members {
+            view.used_retention += share;
+        }
     }
 }
 
