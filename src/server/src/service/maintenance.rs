@@ -149,6 +149,15 @@ impl MaintenanceService {
     /// # Errors
     /// Fails if the revision is compacted or in the future.
     pub async fn hash_kv(&self, revision: i64) -> Result<api::HashKvResponse> {
+        loop {
+            if let Some(response) = self.try_hash_kv(revision).await? {
+                return Ok(response);
+            }
+        }
+    }
+
+    /// Returns `None` if an installed snapshot replaces the store during the hash.
+    async fn try_hash_kv(&self, revision: i64) -> Result<Option<api::HashKvResponse>> {
         let started_at = self.context.clock.now();
         // The header reports the revision at which hashing started.
         let (header, hash) = {
@@ -163,7 +172,8 @@ impl MaintenanceService {
         let result = match hash {
             KvHash::Cached(kept) => kept,
             KvHash::Pending(mut cursor) => loop {
-                let step = cursor.step(&self.state.read().store, HASH_STEP_RECORDS.get())?;
+                let step = cursor.step(&self.state.read().store, HASH_STEP_RECORDS.get());
+                let Ok(step) = step else { return Ok(None) };
                 if let Some(result) = step {
                     break result;
                 }
@@ -173,12 +183,12 @@ impl MaintenanceService {
 
         let took = (self.context.clock.now() - started_at).as_secs_f64();
         self.context.metrics.mvcc_hash_rev_duration_seconds.observe(took);
-        Ok(api::HashKvResponse {
+        Ok(Some(api::HashKvResponse {
             header,
             hash: result.hash,
             compact_revision: result.compact_revision,
             hash_revision: result.hash_revision,
-        })
+        }))
     }
 
     /// Transfers leadership to `target`, or to a member chosen by the leader if `target` is 0.
