@@ -140,7 +140,7 @@ fn lock_logs_in_when_authentication_is_enabled() {
 }
 
 #[test]
-fn write_is_resent_only_if_it_was_refused() {
+fn write_is_resent_only_if_it_was_not_processed() {
     let (_cluster, url) = start(&[]);
     for (fault, line, succeeds) in [
         (RequestFault::GoAway, "put a v", true),

@@ -425,7 +425,7 @@ fn mirror_converges() {
 }
 
 #[test]
-fn writes_are_resent_only_if_a_stopping_member_refused_them() {
+fn writes_are_resent_only_if_a_stopping_member_rejected_them() {
     Scenario::new().run(async |cluster| {
         let is_running = Arc::new(AtomicBool::new(true));
         let should_write = is_running.clone();
