@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::leader::{ProposeRejected, TransferRejected};
-use crate::message::{
-    ConfChange, ConfState, Entry, HardState, Index, Loss, Message, NodeId, Payload, Term,
-};
+use crate::config::{Config, Recovered};
+use crate::errors::{ProposeRejected, TransferRejected};
+use crate::follower::Follower;
+use crate::leader::Leader;
+use crate::message::{ConfChange, ConfState, Entry, HardState, Index, Loss, NodeId, Term};
 use crate::progress::ProgressView;
-use crate::ready::{Ready, RoleKind, Write};
-use crate::state::{Config, Recovered, Role, State, VoteInFlight};
-use crate::step::{is_plausible, is_term_neutral, is_wellformed};
+use crate::ready::{Ready, RoleKind, SoftState};
+use crate::role::{Role, Transition};
+use crate::state::State;
 use crate::violation::Violation;
+use crate::writes::Writes;
 
 /// One member of a Raft group. The core is sans-I/O: the driver calls its methods and processes the
 /// `Ready`s it returns.
@@ -20,7 +22,11 @@ use crate::violation::Violation;
 /// It is deterministic: the same configuration, recovered state and call sequence produce the same
 /// `Ready`s. No message can cause a panic, but a call that violates the driver's contract does.
 pub struct RaftCore {
-    state: State,
+    pub(crate) state: State,
+    pub(crate) role: Role,
+    writes: Writes,
+    /// The soft state as of the last `Ready`, used to report only changes.
+    reported: SoftState,
 }
 
 impl RaftCore {
@@ -29,45 +35,25 @@ impl RaftCore {
     /// # Panics
     /// Panics if `config` or `recovered` violates a constraint documented on its fields.
     pub fn new(config: Config, recovered: Recovered) -> RaftCore {
-        RaftCore { state: State::new(config, recovered) }
+        let writes = Writes::new(&recovered);
+        let reported = SoftState { term: recovered.hard_state.term, ..SoftState::default() };
+        let role = Role::Follower(Follower::new(None));
+        RaftCore { state: State::new(config, recovered), role, writes, reported }
     }
 
     /// Advances the election and heartbeat timers by one tick. Call it at a fixed interval.
     pub fn tick(&mut self) {
-        self.state.ticks += 1;
-        match self.state.role {
-            Role::Leader(_) => self.state.tick_leader(),
-            Role::Follower { .. } | Role::PreCandidate { .. } | Role::Candidate { .. } => {
-                self.state.tick_follower();
-            }
-        }
-    }
-
-    /// Handles a message from a peer. Stale and misaddressed messages are ignored, and messages
-    /// that no correct member could send are reported in `Ready::violations`.
-    pub fn step(&mut self, message: Message) {
         let state = &mut self.state;
-        if message.to != state.id() || message.from == state.id() || message.from == 0 {
-            return;
-        }
-        if !is_plausible(&message) {
-            return state.report_violation(Violation::Malformed { from: message.from });
-        }
+        state.ticks += 1;
 
-        // A halted member no longer participates in Raft. It only tells the leader that it has
-        // halted, so that the leader can report the problem.
-        if state.halted {
-            if matches!(message.payload, Payload::Heartbeat { .. }) {
-                state.send(message.from, Payload::Halted { last_index: state.log.last_index() });
-            }
-            return;
-        }
-
-        if is_term_neutral(&message.payload) {
-            state.step_term_neutral(message);
-        } else {
-            state.step_in_term(message);
-        }
+        let transition = match &mut self.role {
+            Role::Follower(follower) => follower.tick(state),
+            Role::PreCandidate(pre_candidate) => pre_candidate.tick(state),
+            Role::Candidate(candidate) => candidate.tick(state),
+            Role::Leader(leader) => leader.tick(state),
+            Role::Halted => Transition::Stay,
+        };
+        self.transition(transition);
     }
 
     /// Whether this member is the only voter, and its log has no entry that could change that.
@@ -78,8 +64,8 @@ impl RaftCore {
     /// Halts a member that believes it is the only voter, although `leader` leads the same cluster.
     /// The driver must first check that `leader` was not removed: the core forgets removed members.
     pub fn report_unknown_leader(&mut self, leader: NodeId) {
-        if !self.state.halted {
-            self.state.report_violation(Violation::UnknownLeader { leader });
+        if !matches!(self.role, Role::Halted) {
+            self.transition(Transition::Halt(Violation::UnknownLeader { leader }));
         }
     }
 
@@ -90,7 +76,13 @@ impl RaftCore {
     /// Fails if no leader is known, or if this member is the leader and is overloaded or
     /// transferring leadership.
     pub fn propose(&mut self, entries: Vec<Bytes>) -> Result<(), ProposeRejected> {
-        self.state.propose_or_forward(entries)
+        match &mut self.role {
+            Role::Leader(leader) => leader.propose(&mut self.state, entries),
+            Role::Follower(follower) => follower.forward_proposal(&mut self.state, entries),
+            Role::PreCandidate(_) | Role::Candidate(_) | Role::Halted => {
+                Err(ProposeRejected::NoLeader)
+            }
+        }
     }
 
     /// Proposes a membership change, with `data` as the entry's payload. When the entry is applied,
@@ -104,29 +96,43 @@ impl RaftCore {
         data: Bytes,
         change: ConfChange,
     ) -> Result<(), ProposeRejected> {
-        assert!(is_wellformed(&change), "change has no member ID: {change:?}");
-        self.state.propose_conf_change_as_leader(data)
+        assert!(change.member() != 0, "change has no member ID: {change:?}");
+        match &mut self.role {
+            Role::Leader(leader) => leader.propose_conf_change(&mut self.state, data),
+            _ => Err(ProposeRejected::NoLeader),
+        }
     }
 
     /// Whether a membership change would currently be accepted: this member is the leader, has
     /// applied every earlier change, and has committed an entry in its term.
     pub fn may_change_conf(&self) -> bool {
-        self.state.may_change_conf()
+        self.as_leader().is_some_and(|leader| leader.may_change_conf(&self.state))
     }
 
     /// Applies a membership change and returns the new configuration. The driver calls this for
     /// each valid ConfChange entry, before calling `applied` with the entry's index.
     pub fn apply_conf_change(&mut self, change: &ConfChange) -> ConfState {
         self.state.conf = self.state.conf.with_change(change);
+
+        // A member that restarted without knowing that the new configuration is committed would
+        // request votes from the old voters, which may no longer exist.
         self.persist_commit();
-        self.state.conf_changed();
+
+        let transition = match &mut self.role {
+            Role::Leader(leader) => leader.conf_changed(&mut self.state),
+            // Votes count only in the configuration in which they were requested, and this member
+            // may no longer be a voter.
+            Role::PreCandidate(_) | Role::Candidate(_) => Transition::ToFollower,
+            Role::Follower(_) | Role::Halted => Transition::Stay,
+        };
+        self.transition(transition);
         self.state.conf.clone()
     }
 
     /// Persists the commit index without waiting for the next entry. Use this for entries that a
     /// restarted member must apply before it can find a leader, such as an address change.
     pub fn persist_commit(&mut self) {
-        self.state.commit_to_persist = self.state.log.commit();
+        self.writes.persist_commit(self.state.log.commit());
     }
 
     /// Requests a read index for a linearizable read. The result arrives in `Ready::read_states`. A
@@ -137,11 +143,16 @@ impl RaftCore {
     /// Returns [`ProposeRejected::NoLeader`] if no leader is known.
     pub fn read_index(&mut self, ctx: u64) -> Result<(), ProposeRejected> {
         let state = &mut self.state;
-        if matches!(state.role, Role::Leader(_)) {
-            state.queue_read(state.id(), ctx);
-            return Ok(());
+        match &mut self.role {
+            Role::Leader(leader) => {
+                leader.queue_read(state, state.id(), ctx);
+                Ok(())
+            }
+            Role::Follower(follower) => follower.forward_read(state, ctx),
+            Role::PreCandidate(_) | Role::Candidate(_) | Role::Halted => {
+                Err(ProposeRejected::NoLeader)
+            }
         }
-        if state.forward_read(ctx) { Ok(()) } else { Err(ProposeRejected::NoLeader) }
     }
 
     /// Transfers leadership to `target`. The leader rejects proposals during the transfer and
@@ -150,7 +161,10 @@ impl RaftCore {
     /// # Errors
     /// Fails if this member is not the leader or `target` is not a voter.
     pub fn transfer_leader(&mut self, target: NodeId) -> Result<(), TransferRejected> {
-        self.state.transfer_as_leader(target)
+        match &mut self.role {
+            Role::Leader(leader) => leader.transfer_to(&mut self.state, target),
+            _ => Err(TransferRejected::NoLeader),
+        }
     }
 
     /// Transfers leadership to the most suitable voter, falling back to the next one if that voter
@@ -160,79 +174,82 @@ impl RaftCore {
     /// Fails if this member is not the leader or has not heard from another voter within an
     /// election timeout.
     pub fn transfer_to_best_voter(&mut self) -> Result<(), TransferRejected> {
-        self.state.transfer_to_best_voter()
+        match &mut self.role {
+            Role::Leader(leader) => leader.transfer_to_best_voter(&mut self.state),
+            _ => Err(TransferRejected::NoLeader),
+        }
     }
 
     /// Whether this member is transferring leadership, and is therefore rejecting proposals.
     pub fn is_transferring(&self) -> bool {
-        matches!(&self.state.role, Role::Leader(leader) if leader.transfer_to != 0)
+        self.as_leader().is_some_and(Leader::is_transferring)
     }
 
     /// Starts an election without waiting for the timeout, if this member may campaign.
     pub fn campaign(&mut self) {
-        // Not a leadership transfer, so the pre-vote is not skipped.
-        self.state.campaign(false);
+        if !matches!(self.role, Role::Leader(_) | Role::Halted) && self.state.may_campaign() {
+            self.transition(self.state.first_campaign_phase());
+        }
     }
 
     /// Whether `ready` may return any work.
     pub fn has_ready(&self) -> bool {
         let state = &self.state;
-        state.wants_flush()
-            || !state.outbox.is_empty()
-            || !state.outbox_after_write.is_empty()
-            || state.hard_state_due()
-            || state.log.has_unwritten()
-            || (!state.installing && state.log.has_applicable())
-            || !state.read_states.is_empty()
-            || state.snapshot_offer.is_some()
-            || !state.violations.is_empty()
-            || state.soft_state() != state.soft_state_reported
+        self.as_leader().is_some_and(Leader::needs_flush)
+            || !state.output.is_empty()
+            || self.writes.is_due(state)
+            || (!state.is_installing && state.log.has_applicable())
+            || self.soft_state() != self.reported
     }
 
     /// Returns the driver's pending work. See [`Ready`] for the required processing order.
     pub fn ready(&mut self) -> Ready {
         let state = &mut self.state;
-        state.flush();
-        state.assert_invariants();
+        if let Role::Leader(leader) = &mut self.role {
+            leader.flush(state);
+            leader.assert_invariants(state);
+        }
 
-        let write = state.take_write();
-        let committed = if state.installing {
+        let write = self.writes.start(state);
+        let committed = if state.is_installing {
             Vec::new()
         } else {
             state.log.take_applicable(state.config.max_ready_bytes)
         };
         state.log.assert_invariants();
 
-        let soft = state.soft_state();
-        assert!(!state.halted || soft.leader.is_none(), "halted, but still {soft:?}");
-        let soft_state = (soft != state.soft_state_reported).then_some(soft);
-        state.soft_state_reported = soft;
+        let current = self.soft_state();
+        let soft_state = (current != self.reported).then_some(current);
+        self.reported = current;
 
+        let output = &mut self.state.output;
         Ready {
-            messages: std::mem::take(&mut state.outbox),
+            messages: std::mem::take(&mut output.messages),
             write,
             committed,
-            read_states: std::mem::take(&mut state.read_states),
+            read_states: std::mem::take(&mut output.read_states),
             soft_state,
-            snapshot: state.snapshot_offer.take(),
-            violations: std::mem::take(&mut state.violations),
+            snapshot: output.snapshot_offer.take(),
+            violations: std::mem::take(&mut output.violations),
         }
     }
 
-    /// Reports that the write with this [`Write::seq`] and all before it are durable.
+    /// Reports that the write with this [`Write::seq`](crate::Write::seq) and all before it are
+    /// durable.
     pub fn persisted(&mut self, seq: u64) {
         let state = &mut self.state;
-        assert!(seq <= state.write_seq, "write {seq} persisted, last was {}", state.write_seq);
+        self.writes.finish(state, seq);
 
-        state.log.finish_writes(seq);
-        while let Some(write) = state.votes_in_flight.pop_front_if(|write| write.seq <= seq) {
-            state.durable_vote = (write.term, write.vote);
-        }
-
-        // An election, a recovery or a commit may have been waiting for this write.
-        state.own_vote_persisted();
+        // A recovery, an election or a commit may have been waiting for this write.
         state.finish_recovery();
-        state.advance_commit();
+        match &mut self.role {
+            Role::Candidate(candidate) => {
+                let transition = candidate.persisted(state);
+                self.transition(transition);
+            }
+            Role::Leader(leader) => leader.advance_commit(state),
+            Role::Follower(_) | Role::PreCandidate(_) | Role::Halted => {}
+        }
     }
 
     /// Reports that the state machine has applied everything up to `index`.
@@ -242,14 +259,20 @@ impl RaftCore {
 
     /// Reports that a connection to `peer` failed or that messages to it were dropped.
     pub fn report_unreachable(&mut self, peer: NodeId) {
-        self.state.peer_unreachable(peer);
+        if let Role::Leader(leader) = &mut self.role {
+            leader.peer_unreachable(peer);
+        }
     }
 
     /// Reports that `peer` is down: nothing is listening at its address. If it was the leader, this
     /// member campaigns before its election timeout expires. If it was chosen as the leader's
     /// successor, another voter is tried.
     pub fn report_peer_down(&mut self, peer: NodeId) {
-        self.state.report_peer_down(peer);
+        match &mut self.role {
+            Role::Leader(leader) => leader.peer_down(&mut self.state, peer),
+            Role::Follower(follower) => follower.peer_down(&mut self.state, peer),
+            Role::PreCandidate(_) | Role::Candidate(_) | Role::Halted => {}
+        }
     }
 
     /// Records the election timeout of a peer or of this member. Members with longer timeouts are
@@ -265,7 +288,9 @@ impl RaftCore {
 
     /// Reports that a snapshot transfer to `peer` has finished, and whether it succeeded.
     pub fn report_snapshot(&mut self, peer: NodeId, ok: bool) {
-        self.state.snapshot_ended(peer, ok);
+        if let Role::Leader(leader) = &mut self.role {
+            leader.snapshot_ended(peer, ok);
+        }
     }
 
     /// Returns the index to pass to `compact` after a checkpoint at `index`, retaining up to
@@ -286,8 +311,8 @@ impl RaftCore {
     /// it has, swaps the state machine and calls `install_snapshot`, or else calls `abort_install`.
     /// If `false`, the log has already caught up to `index` and the driver discards the snapshot.
     pub fn prepare_install(&mut self, index: Index) -> bool {
-        self.state.installing = index > self.state.log.commit();
-        self.state.installing
+        self.state.is_installing = index > self.state.log.commit();
+        self.state.is_installing
     }
 
     /// Stops handing out entries because the state machine is corrupt and must be replaced by a
@@ -296,13 +321,13 @@ impl RaftCore {
     /// Unlike with `prepare_install`, the log may already contain the snapshot's index. Later
     /// entries are kept and handed out once the snapshot is installed.
     pub fn hold_apply(&mut self) -> Index {
-        self.state.installing = true;
+        self.state.is_installing = true;
         self.state.log.dispatched()
     }
 
     /// Aborts a snapshot installation started by `prepare_install` or `hold_apply`.
     pub fn abort_install(&mut self) {
-        self.state.installing = false;
+        self.state.is_installing = false;
     }
 
     /// Reports that the driver has replaced the state machine with a durable snapshot at `index`.
@@ -317,25 +342,32 @@ impl RaftCore {
         conf_state: ConfState,
         sender_term: Term,
     ) {
-        let state = &mut self.state;
-        if state.log.conflicts_with_committed(index, term) {
-            return state.halt_on_divergence(state.leader());
+        if self.state.log.conflicts_with_committed(index, term) {
+            let other = self.leader().unwrap_or(0);
+            let violation = Violation::Diverged { other, commit: self.commit_index() };
+            return self.transition(Transition::Halt(violation));
         }
 
         // The snapshot may have been committed as late as the sender's term, so adopt that term as
         // for any message (Raft paper, section 5.1). A campaign or leadership ends in any case,
         // because it rests on the log and the configuration that the snapshot replaces.
-        let newest_term = state.term.max(term).max(sender_term);
-        if newest_term > state.term || state.role_kind() != RoleKind::Follower {
-            state.become_follower(newest_term, 0);
+        let newest_term = self.term().max(term).max(sender_term);
+        match self.role {
+            Role::Follower(_) if newest_term == self.term() => {}
+            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {
+                self.become_follower(newest_term, None);
+            }
+            Role::Halted => self.state.advance_term(newest_term),
         }
 
+        let state = &mut self.state;
         state.log.install(index, term);
-        state.installing = false;
+        state.is_installing = false;
         state.conf = conf_state;
-        state.conf_changed();
-        state.announce_committed();
         state.finish_recovery();
+        if let Role::Follower(follower) = &self.role {
+            follower.snapshot_installed(state);
+        }
     }
 
     /// This member's ID.
@@ -343,9 +375,14 @@ impl RaftCore {
         self.state.id()
     }
 
-    /// The current role.
+    /// The current role. A halted member counts as a follower.
     pub fn role(&self) -> RoleKind {
-        self.state.role_kind()
+        match self.role {
+            Role::Follower(_) | Role::Halted => RoleKind::Follower,
+            Role::PreCandidate(_) => RoleKind::PreCandidate,
+            Role::Candidate(_) => RoleKind::Candidate,
+            Role::Leader(_) => RoleKind::Leader,
+        }
     }
 
     /// Whether this member believes it is the leader. Not sufficient for a linearizable read.
@@ -355,12 +392,16 @@ impl RaftCore {
 
     /// The current term; it may not be durable yet.
     pub fn term(&self) -> Term {
-        self.state.term
+        self.state.term()
     }
 
     /// The leader's ID, or `None` if no leader is known.
     pub fn leader(&self) -> Option<NodeId> {
-        self.state.soft_state().leader
+        match &self.role {
+            Role::Follower(follower) => follower.leader(),
+            Role::Leader(_) => Some(self.id()),
+            Role::PreCandidate(_) | Role::Candidate(_) | Role::Halted => None,
+        }
     }
 
     /// Term, vote and commit index; they may not be durable yet.
@@ -370,7 +411,7 @@ impl RaftCore {
 
     /// The data this member has lost to disk corruption and not yet recovered.
     pub fn loss(&self) -> Loss {
-        self.state.loss
+        self.state.recovery.loss()
     }
 
     /// The configuration as of the last applied change.
@@ -432,104 +473,28 @@ impl RaftCore {
 
     /// Whether this leader has committed an entry in its own term.
     pub fn has_committed_in_term(&self) -> bool {
-        self.first_of_term().is_some_and(|first| self.commit_index() >= first)
+        self.as_leader().is_some_and(|leader| leader.has_committed_in_term(&self.state))
     }
 
     /// Whether this leader has applied every entry committed in earlier terms.
     pub fn has_applied_in_term(&self) -> bool {
-        self.first_of_term().is_some_and(|first| self.applied_index() >= first)
-    }
-
-    /// The index of the first entry in this leader's term, or `None` if not the leader.
-    fn first_of_term(&self) -> Option<Index> {
-        match &self.state.role {
-            Role::Leader(leader) => Some(leader.first_of_term),
-            Role::Follower { .. } | Role::PreCandidate { .. } | Role::Candidate { .. } => None,
-        }
+        self.as_leader().is_some_and(|leader| leader.has_applied_in_term(&self.state))
     }
 
     /// The leader's view of its followers; empty on any other member.
     pub fn progress(&self) -> BTreeMap<NodeId, ProgressView> {
-        let Role::Leader(leader) = &self.state.role else { return BTreeMap::new() };
-        let learners = &self.state.conf.learners;
-        leader
-            .progress
-            .iter()
-            .map(|(peer, progress)| (*peer, progress.view(learners.contains(peer))))
-            .collect()
-    }
-}
-
-impl State {
-    /// Whether a new term, vote, loss or configuration needs to be persisted. A member that
-    /// restarted without knowing that the new configuration is committed would request votes from
-    /// the old voters, which may no longer exist.
-    fn hard_state_due(&self) -> bool {
-        (self.term, self.vote) != (self.written_hard_state.term, self.written_hard_state.vote)
-            || self.written_hard_state.commit < self.commit_to_persist
-            || self.loss != self.written_loss
+        self.as_leader().map(|leader| leader.progress_views(&self.state)).unwrap_or_default()
     }
 
-    /// Asserts the invariants documented on [`State`], and those of each follower's progress.
-    fn assert_invariants(&self) {
-        let written = self.written_hard_state;
-        let vote = (self.term, self.vote);
-        let keeps_vote = self.term == written.term && [0, self.vote].contains(&written.vote);
-        assert!(self.term > written.term || keeps_vote, "term and vote {vote:?} after {written:?}");
-
-        if matches!(self.role, Role::Candidate { .. } | Role::Leader(_)) {
-            assert_eq!(self.vote, self.id(), "campaigning or leading with another's vote");
-        }
-        if let Role::Leader(leader) = &self.role {
-            assert_eq!(self.durable_vote, vote, "leader's vote must be durable");
-            for progress in leader.progress.values() {
-                progress.debug_assert_invariants();
-            }
+    fn as_leader(&self) -> Option<&Leader> {
+        match &self.role {
+            Role::Leader(leader) => Some(leader),
+            _ => None,
         }
     }
 
-    /// Builds the next write. The commit index is piggybacked on other writes, and triggers one by
-    /// itself only after a configuration change.
-    fn take_write(&mut self) -> Option<Write> {
-        let due = self.hard_state_due();
-        if !due && !self.log.has_unwritten() {
-            if self.outbox_after_write.is_empty() {
-                return None;
-            }
-            if !self.log.has_writes_in_flight() {
-                // Everything is durable, so the messages need not wait.
-                let durable = self.durable_vote;
-                let vote = (self.term, self.vote);
-                assert!(durable == vote, "term and vote {vote:?}, but {durable:?} are durable");
-                self.outbox.append(&mut self.outbox_after_write);
-                return None;
-            }
-        }
-
-        // The write may be empty, in which case it only queues its messages behind in-flight
-        // writes.
-        self.write_seq += 1;
-        let seq = self.write_seq;
-        let (reset_to, entries) = self.log.start_write(seq);
-
-        // Include the hard state only if the write needs an fsync anyway.
-        let hard = self.hard_state();
-        assert!(
-            hard.term >= self.written_hard_state.term,
-            "writing {hard:?} after {:?}",
-            self.written_hard_state
-        );
-        let needs_sync = due || reset_to.is_some() || !entries.is_empty();
-        let hard_state = (needs_sync && hard != self.written_hard_state).then_some(hard);
-        if let Some(hard) = hard_state {
-            self.written_hard_state = hard;
-            self.votes_in_flight.push_back(VoteInFlight { seq, term: hard.term, vote: hard.vote });
-        }
-
-        let messages = std::mem::take(&mut self.outbox_after_write);
-        let loss = (self.loss != self.written_loss).then_some(self.loss);
-        self.written_loss = self.loss;
-        Some(Write { seq, reset_to, hard_state, loss, entries, messages })
+    fn soft_state(&self) -> SoftState {
+        SoftState { leader: self.leader(), role: self.role(), term: self.term() }
     }
 }
 
@@ -538,7 +503,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::message::{EntryKind, RejectHint};
+    use crate::message::{EntryKind, Message, Payload, RejectHint};
 
     /// Mostly small numbers, which are likely to match real terms and indexes, and some huge ones.
     fn small() -> impl Strategy<Value = u64> {

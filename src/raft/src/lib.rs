@@ -58,25 +58,32 @@
 
 mod candidate;
 mod confchange;
+mod config;
 mod core;
+mod election_timer;
+mod errors;
 mod follower;
 mod leader;
 mod log;
 mod message;
 mod progress;
 mod quorum;
-mod read_index;
+mod random;
 mod ready;
 mod recovery;
+mod role;
 mod state;
 mod step;
 mod violation;
+mod voting;
+mod writes;
 
 #[cfg(test)]
 mod golden;
 
 pub use self::core::RaftCore;
-pub use leader::{ProposeRejected, TransferRejected};
+pub use config::{Config, Recovered};
+pub use errors::{ProposeRejected, TransferRejected};
 pub use message::{
     ConfChange, ConfState, Entry, EntryKind, HardState, Index, Loss, Message, NodeId, Payload,
     RejectHint, Term,
@@ -84,5 +91,4 @@ pub use message::{
 pub use progress::{ProgressState, ProgressView};
 pub use quorum::majority;
 pub use ready::{ReadState, Ready, RoleKind, SnapshotOffer, SoftState, Write};
-pub use state::{Config, Recovered};
 pub use violation::Violation;

@@ -93,11 +93,13 @@ pub enum Loss {
 
 impl Loss {
     /// Whether this loss accounts for the absence of an entry that the member has acknowledged. The
-    /// entry's term is 0 if it is not known.
-    pub(crate) fn explains(self, acknowledged: EntryId) -> bool {
+    /// entry's `term` may be unknown.
+    pub(crate) fn explains(self, index: Index, term: Option<Term>) -> bool {
         match self {
-            Loss::Entries { index, .. } if acknowledged.term == 0 => acknowledged.index <= index,
-            Loss::Entries { term, index } => acknowledged <= EntryId { term, index },
+            Loss::Entries { term: last_term, index: last_index } => match term {
+                Some(term) => (term, index) <= (last_term, last_index),
+                None => index <= last_index,
+            },
             Loss::None | Loss::Unknown => false,
         }
     }
@@ -119,6 +121,11 @@ impl ConfState {
     pub fn contains(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.learners.contains(&node)
     }
+
+    /// The voters, followed by the learners.
+    pub(crate) fn members(&self) -> impl Iterator<Item = NodeId> {
+        self.voters.iter().chain(&self.learners).copied()
+    }
 }
 
 /// A membership change. Only single-server changes are supported, so the majorities of successive
@@ -133,6 +140,15 @@ pub enum ConfChange {
     Promote(NodeId),
     /// Removes a member. The last voter cannot be removed.
     Remove(NodeId),
+}
+
+impl ConfChange {
+    /// The member that the change concerns.
+    pub(crate) fn member(self) -> NodeId {
+        let (Self::AddVoter(id) | Self::AddLearner(id) | Self::Promote(id) | Self::Remove(id)) =
+            self;
+        id
+    }
 }
 
 /// A message from one member to another.

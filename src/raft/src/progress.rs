@@ -72,9 +72,9 @@ impl Inflights {
 pub(crate) struct Progress {
     /// The last entry that the follower has acknowledged (`matchIndex` in the paper).
     pub(crate) matched: Index,
-    /// The term of that entry, which heartbeats still need after the log is compacted. 0 if the
-    /// entry was already compacted when the follower acknowledged it.
-    pub(crate) matched_term: Term,
+    /// The term of that entry, which heartbeats still need after the log is compacted. `None` if
+    /// nothing is acknowledged, or the entry was already compacted when it was.
+    pub(crate) matched_term: Option<Term>,
     /// Whether the follower has reported that it can no longer take part in Raft.
     pub(crate) is_halted: bool,
     /// The nonce of the last `Recover` for which this progress was reset.
@@ -106,7 +106,7 @@ impl Progress {
     pub(crate) fn new(next: Index, messages_max: usize, bytes_max: usize) -> Progress {
         Progress {
             matched: 0,
-            matched_term: 0,
+            matched_term: None,
             is_halted: false,
             recovery_nonce: None,
             next,
@@ -214,7 +214,7 @@ impl Progress {
     }
 
     /// Records that the follower has all entries up to `index`, whose entry has `term`.
-    pub(crate) fn accepted(&mut self, index: Index, term: Term) {
+    pub(crate) fn accepted(&mut self, index: Index, term: Option<Term>) {
         self.inflights.free_to(index);
         if index > self.matched {
             self.matched = index;
@@ -365,7 +365,7 @@ mod tests {
                     Op::Send { .. } => {}
                     Op::Accept(index) => {
                         let index = index.min(progress.next - 1);
-                        progress.accepted(index, /* term */ 1);
+                        progress.accepted(index, /* term */ Some(1));
                         model.retain(|(last, _)| *last > index);
                         if matches!(progress.state, ProgressState::Probe { .. }) {
                             progress.become_replicate();

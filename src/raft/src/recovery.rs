@@ -5,25 +5,50 @@
 //! Recovery for Consensus-Based Storage" (FAST 2018). See `docs/internals/raft.md` for the safety
 //! argument.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::message::{EntryId, Index, Loss, NodeId, Payload, Term};
 use crate::quorum::majority;
-use crate::state::{RecoverResponse, Recovery, State, Voter};
+use crate::random::SplitMix;
+use crate::state::State;
 use crate::violation::Violation;
+use crate::voting::Voter;
 
 /// If no voter can win an election for this many election timeouts, `MajorityCorrupt` is reported.
 const UNELECTABLE_TIMEOUTS: u32 = 3;
 
-impl Voter {
-    /// Whether a candidate's log is at least as up to date as anything this member may have
-    /// acknowledged (paper, section 5.4.1).
-    fn may_vote_for(self, candidate: EntryId) -> bool {
-        match self.loss {
-            Loss::None => candidate >= self.last,
-            Loss::Entries { term, index } => candidate >= self.last.max(EntryId { term, index }),
-            Loss::Unknown => false,
+/// What this member has lost, and its current attempt to recover. A restart begins a new attempt,
+/// and so does a heartbeat that still counts on a lost entry.
+#[derive(Default)]
+pub(crate) struct Recovery {
+    loss: Loss,
+    /// Identifies this attempt, so that responses to an earlier one can be ignored.
+    nonce: u64,
+    /// The last response of each member.
+    responses: BTreeMap<NodeId, RecoverResponse>,
+    /// The number of consecutive ticks during which no voter could have won an election.
+    unelectable_ticks: u32,
+}
+
+/// A peer's response to `Payload::Recover`.
+struct RecoverResponse {
+    /// The tick at which the response arrived.
+    received_at: u64,
+    /// `None` if the sender has a different set of voters than this member.
+    voter: Option<Voter>,
+}
+
+impl Recovery {
+    /// Starts an attempt to recover from `loss`, if there is any.
+    pub(crate) fn new(loss: Loss, rng: &mut SplitMix) -> Recovery {
+        match loss {
+            Loss::None => Recovery::default(),
+            _ => Recovery { loss, nonce: rng.next(), ..Recovery::default() },
         }
+    }
+
+    pub(crate) fn loss(&self) -> Loss {
+        self.loss
     }
 }
 
@@ -35,65 +60,54 @@ fn could_win(last: EntryId, voters: &[Option<Voter>]) -> bool {
 }
 
 impl State {
-    fn as_voter(&self) -> Voter {
-        let last = EntryId { term: self.log.last_term(), index: self.log.last_index() };
-        Voter { loss: self.loss, last }
-    }
-
-    /// Whether this member may vote for a candidate whose log ends with this entry.
-    pub(super) fn is_up_to_date(&self, last: EntryId) -> bool {
-        self.as_voter().may_vote_for(last)
-    }
-
-    /// Starts a new attempt to recover from the recorded loss.
-    pub(super) fn begin_recovery(&mut self) {
-        self.recovery = Recovery { nonce: self.rng.next(), ..Recovery::default() };
-    }
-
-    /// Handles the discovery that an entry was acknowledged to the leader but is missing from the
-    /// log. Its term is 0 if the leader does not know it.
-    pub(super) fn handle_lost_entry(&mut self, leader: NodeId, acknowledged: EntryId) {
-        if self.loss.explains(acknowledged) {
-            // A delayed acknowledgment may have reached the leader after the last `Recover`, and
-            // only a new nonce makes the leader discard it.
-            return self.begin_recovery();
+    /// Handles the discovery that the entry at `index` was acknowledged to the leader but is
+    /// missing from the log. Fails unless the recorded loss explains that.
+    pub(crate) fn handle_lost_entry(
+        &mut self,
+        leader: NodeId,
+        index: Index,
+        term: Option<Term>,
+    ) -> Result<(), Violation> {
+        if !self.recovery.loss.explains(index, term) {
+            let last_index = self.log.last_index();
+            return Err(Violation::LostEntries { leader, acknowledged: index, last_index });
         }
 
-        self.report_violation(Violation::LostEntries {
-            leader,
-            acknowledged: acknowledged.index,
-            last_index: self.log.last_index(),
-        });
+        // A delayed acknowledgment may have reached the leader after the last `Recover`, and only a
+        // new nonce makes the leader discard it.
+        self.recovery = Recovery::new(self.recovery.loss, &mut self.rng);
+        Ok(())
     }
 
     /// During recovery, resends `Recover` and checks that the cluster can still elect a leader.
-    pub(super) fn tick_recovery(&mut self) {
-        if self.loss == Loss::None || self.halted {
+    pub(crate) fn tick_recovery(&mut self, leader: Option<NodeId>) {
+        if self.recovery.loss == Loss::None {
             return;
         }
         if self.ticks.is_multiple_of(u64::from(self.config.heartbeat_ticks)) {
-            self.broadcast_recover();
+            self.broadcast_recover(leader);
         }
 
-        let is_stuck = self.leader() == 0 && !self.is_any_voter_electable();
+        let is_stuck = leader.is_none() && !self.is_any_voter_electable();
         let ticks = &mut self.recovery.unelectable_ticks;
         *ticks = if is_stuck { ticks.saturating_add(1) } else { 0 };
 
         // Comparing with `==` reports each outage only once.
         if *ticks == UNELECTABLE_TIMEOUTS * self.config.election_ticks {
-            self.report_violation(Violation::MajorityCorrupt);
+            self.report(Violation::MajorityCorrupt);
         }
     }
 
     /// Sends `Recover` to the other voters and to the leader, which may be missing from a stale
     /// configuration.
-    fn broadcast_recover(&mut self) {
+    fn broadcast_recover(&mut self, leader: Option<NodeId>) {
         let mut members: BTreeSet<NodeId> = self.conf.voters.clone();
-        members.insert(self.leader());
-        members.retain(|&member| member != 0 && member != self.id());
+        members.extend(leader);
+        members.remove(&self.id());
 
+        let Recovery { loss, nonce, .. } = self.recovery;
         for member in members {
-            self.send(member, Payload::Recover { nonce: self.recovery.nonce, loss: self.loss });
+            self.send(member, Payload::Recover { nonce, loss });
         }
     }
 
@@ -126,33 +140,34 @@ impl State {
         if is_recent { response.voter } else { None }
     }
 
-    /// Responds to a recovering peer with our state. A leader also resends the lost entries.
-    pub(super) fn handle_recover(&mut self, from: NodeId, nonce: u64, loss: Loss) {
+    /// Responds to a recovering peer with our state.
+    pub(crate) fn handle_recover(&mut self, from: NodeId, nonce: u64, loss: Loss) {
         // An older release would take a response as permission to vote again.
         if loss == Loss::Unknown {
-            self.follower_halted(from);
-            return self.report_violation(Violation::UnrecoverablePeer { member: from });
+            return self.report(Violation::UnrecoverablePeer { member: from });
         }
 
-        self.handle_follower_recovery(from, nonce, loss);
         let response = Payload::RecoverResponse {
             nonce,
-            loss: self.loss,
+            loss: self.recovery.loss,
             last: (self.log.last_index(), self.log.last_term()),
             voters: self.conf.voters.clone(),
         };
         self.send(from, response);
     }
 
-    /// Records a peer's response to recovery attempt `nonce`. `voter` is the sender's state, if its
-    /// voter set matches ours.
-    pub(super) fn handle_recover_response(
+    /// Records a peer's response to recovery attempt `nonce`, with that peer's set of `voters`.
+    pub(crate) fn handle_recover_response(
         &mut self,
         from: NodeId,
         nonce: u64,
-        voter: Option<Voter>,
+        sender: Voter,
+        voters: &BTreeSet<NodeId>,
     ) {
-        if self.loss != Loss::None && nonce == self.recovery.nonce {
+        if self.recovery.loss != Loss::None && nonce == self.recovery.nonce {
+            // A corrupted disk may hold a stale configuration, so use the sender's state only if
+            // its voter set matches ours.
+            let voter = (*voters == self.conf.voters).then_some(sender);
             let response = RecoverResponse { received_at: self.ticks, voter };
             self.recovery.responses.insert(from, response);
         }
@@ -160,13 +175,13 @@ impl State {
 
     /// Clears the loss once the durable log is at least as up to date as it was before, so that
     /// this member campaigns again.
-    pub(super) fn finish_recovery(&mut self) {
-        let Loss::Entries { term, index } = self.loss else { return };
+    pub(crate) fn finish_recovery(&mut self) {
+        let Loss::Entries { term, index } = self.recovery.loss else { return };
+        let former_last = EntryId { term, index };
 
-        let persisted = self.log.persisted();
-        let durable = EntryId { term: self.log.term(persisted).unwrap_or(0), index: persisted };
-        if durable >= (EntryId { term, index }) {
-            self.loss = Loss::None;
+        let index = self.log.persisted();
+        if self.log.term(index).is_some_and(|term| EntryId { term, index } >= former_last) {
+            self.recovery = Recovery::default();
         }
     }
 }
