@@ -65,7 +65,7 @@ impl Scaling {
             let view = handle.status.view();
             let done = match handle.lifecycle.member_state() {
                 MemberState::Serving if view.is_leader => self.remove_surplus(handle).await,
-                MemberState::Serving if view.leader != 0 => Ok(()),
+                MemberState::Serving if view.leader.is_some() => Ok(()),
                 _ => self.stop_if_removed(handle).await,
             };
             if let Err(cause) = done

@@ -48,7 +48,7 @@ impl Observe for ServerObserver {
         let view = status.view();
         let mut vitals = Vitals {
             term: view.term,
-            leader: id_text(view.leader),
+            leader: id_text(view.leader.unwrap_or(0)),
             disk_full: internals.space.is_disk_full(),
             ..Vitals::default()
         };

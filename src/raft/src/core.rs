@@ -334,24 +334,24 @@ impl RaftCore {
     /// The next write updates the on-disk log to match.
     ///
     /// `term` is that of the entry at `index`. `sender_term` is the sender's current term, read
-    /// after it took the snapshot.
+    /// after it took the snapshot. Releases up to 1.0.0-rc.1 do not send it.
     pub fn install_snapshot(
         &mut self,
         index: Index,
         term: Term,
         conf_state: ConfState,
-        sender_term: Term,
+        sender_term: Option<Term>,
     ) {
         if self.state.log.conflicts_with_committed(index, term) {
-            let other = self.leader().unwrap_or(0);
-            let violation = Violation::Diverged { other, commit: self.commit_index() };
+            let violation =
+                Violation::Diverged { other: self.leader(), commit: self.commit_index() };
             return self.transition(Transition::Halt(violation));
         }
 
         // The snapshot may have been committed as late as the sender's term, so adopt that term as
         // for any message (Raft paper, section 5.1). A campaign or leadership ends in any case,
         // because it rests on the log and the configuration that the snapshot replaces.
-        let newest_term = self.term().max(term).max(sender_term);
+        let newest_term = self.term().max(term).max(sender_term.unwrap_or(term));
         match self.role {
             Role::Follower(_) if newest_term == self.term() => {}
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {
@@ -547,7 +547,7 @@ mod tests {
                     let reject = flag.then_some(RejectHint { index: b, term: c });
                     Payload::AppendResponse { index: a, reject }
                 }
-                8 => Payload::Heartbeat { commit: a, read_seq: b, matched: (c, b) },
+                8 => Payload::Heartbeat { commit: a, read_seq: b, matched: (c, flag.then_some(b)) },
                 9 => Payload::HeartbeatResponse { read_seq: a },
                 10 => Payload::Committed { index: a, term: b },
                 11 => Payload::TimeoutNow,
@@ -560,7 +560,7 @@ mod tests {
                     last: (c, b),
                     voters: [1, 2, 3].into(),
                 },
-                _ => Payload::ReadIndexResponse { ctx: a, index: b },
+                _ => Payload::ReadIndexResponse { ctx: a, index: flag.then_some(b) },
             },
         )
     }
@@ -592,7 +592,7 @@ mod tests {
         assert_eq!((core.term(), core.role()), (1, RoleKind::Candidate));
         assert!(core.prepare_install(9));
 
-        core.install_snapshot(9, 3, core.conf_state().clone(), /* sender_term */ 0);
+        core.install_snapshot(9, 3, core.conf_state().clone(), /* sender_term */ None);
 
         // A vote for the first term arrives late and must not make this member a leader.
         let payload = Payload::VoteResponse { granted: true };
@@ -600,7 +600,7 @@ mod tests {
         assert_eq!((core.term(), core.role()), (3, RoleKind::Follower));
 
         let written = core.ready().write.and_then(|write| write.hard_state);
-        assert_eq!(written, Some(HardState { term: 3, vote: 0, commit: 9 }));
+        assert_eq!(written, Some(HardState { term: 3, vote: None, commit: 9 }));
     }
 
     /// A candidate can win while its driver is replacing the state machine.
@@ -615,7 +615,7 @@ mod tests {
         core.step(Message { from: 2, to: 1, term: 1, payload });
         assert!(core.is_leader());
 
-        core.install_snapshot(9, 1, core.conf_state().clone(), /* sender_term */ 1);
+        core.install_snapshot(9, 1, core.conf_state().clone(), /* sender_term */ Some(1));
         assert_eq!(core.role(), RoleKind::Follower);
     }
 
@@ -627,7 +627,7 @@ mod tests {
         let payload = Payload::Append { prev_index: 0, prev_term: 0, commit: 0, entries };
         core.step(Message { from: 2, to: 1, term: 1, payload });
 
-        let payload = Payload::Heartbeat { commit: 1, read_seq: 0, matched: (1, 0) };
+        let payload = Payload::Heartbeat { commit: 1, read_seq: 0, matched: (1, None) };
         core.step(Message { from: 3, to: 1, term: 2, payload });
         assert_eq!(core.commit_index(), 0);
     }

@@ -46,13 +46,12 @@ impl Follower {
                 let prev = EntryId { term: prev_term, index: prev_index };
                 handle_append(state, from, prev, commit, entries)
             }
-            Payload::Heartbeat { commit, read_seq, matched: (index, term) } => {
-                let matched = (index, (term != 0).then_some(term));
+            Payload::Heartbeat { commit, read_seq, matched } => {
                 handle_heartbeat(state, from, commit, read_seq, matched)
             }
             Payload::Snapshot { index, term, .. } => handle_snapshot(state, from, index, term),
             Payload::ReadIndexResponse { ctx, index } => {
-                self.finish_read(state, ctx, (index != 0).then_some(index));
+                self.finish_read(state, ctx, index);
                 Ok(())
             }
             // Skip the pre-vote, which would fail while the others still hear from the leader.
@@ -257,7 +256,7 @@ fn handle_snapshot(
 
 /// The violation for a leader whose log conflicts with locally committed entries.
 fn divergence(state: &State, leader: NodeId) -> Violation {
-    Violation::Diverged { other: leader, commit: state.log.commit() }
+    Violation::Diverged { other: Some(leader), commit: state.log.commit() }
 }
 
 /// Schedules this member's turn to replace a leader that appears to be down.

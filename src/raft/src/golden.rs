@@ -12,7 +12,7 @@ use crate::message::{
     ConfChange, ConfState, Entry, EntryKind, HardState, Index, Loss, Message, NodeId, Payload, Term,
 };
 use crate::ready::Write;
-use crate::{Config, RaftCore, Recovered};
+use crate::{Config, RaftCore, Recovered, Violation};
 
 #[derive(goldenscript::Command)]
 enum Command {
@@ -128,12 +128,24 @@ fn message_text(message: &Message) -> String {
         Payload::Heartbeat { commit, read_seq, matched: _ } => {
             format!("Heartbeat {{ commit: {commit}, read_seq: {read_seq} }}")
         }
+        Payload::ReadIndexResponse { ctx, index } => {
+            format!("ReadIndexResponse {{ ctx: {ctx}, index: {} }}", index.unwrap_or(0))
+        }
         // Omit the nonce, which is random.
         Payload::Recover { loss, .. } => format!("Recover from loss {loss:?}"),
         Payload::RecoverResponse { loss, .. } => format!("RecoverResponse loss {loss:?}"),
         other => format!("{other:?}"),
     };
     format!("{from}->{to} term {term} {payload}")
+}
+
+fn violation_text(violation: Violation) -> String {
+    match violation {
+        Violation::Diverged { other: Some(other), commit } => {
+            format!("Diverged {{ other: {other}, commit: {commit} }}")
+        }
+        other => format!("{other:?}"),
+    }
 }
 
 fn conf_change(text: &str) -> ConfChange {
@@ -208,6 +220,7 @@ impl Group {
                     write!(text, " restart after {index}/{term}").unwrap();
                 }
                 if let Some(HardState { term, vote, commit }) = write.hard_state {
+                    let vote = vote.unwrap_or(0);
                     write!(text, " term {term} vote {vote} commit {commit}").unwrap();
                 }
                 if let Some(loss) = write.loss {
@@ -229,7 +242,7 @@ impl Group {
                 self.say(&format!("{id} is offered {offer:?}"));
             }
             for violation in ready.violations {
-                self.say(&format!("{id} finds {violation:?}"));
+                self.say(&format!("{id} finds {}", violation_text(violation)));
             }
             match &mut self.node(id).unapplied {
                 Some(unapplied) => unapplied.extend(ready.committed),
@@ -260,7 +273,7 @@ impl Group {
         let index = sender.applied_index();
         let term = sender.term_at(index).expect("the last applied entry keeps its term");
         let conf = sender.conf_state().clone();
-        let sender_term = sender.term();
+        let sender_term = Some(sender.term());
 
         assert!(self.core(id).prepare_install(index), "nothing to install");
         self.call(id, |core| core.install_snapshot(index, term, conf, sender_term));
@@ -335,7 +348,7 @@ impl Group {
 
     fn set_log(&mut self, id: NodeId, term: Term, terms: &[Term]) {
         let node = self.node(id);
-        node.durable.hard_state = HardState { term, vote: 0, commit: 0 };
+        node.durable.hard_state = HardState { term, vote: None, commit: 0 };
         let entries = terms.iter().zip(1..).map(|(&term, index)| Entry {
             term,
             index,
@@ -360,6 +373,7 @@ impl Group {
                 continue;
             };
             let HardState { term, vote, commit } = core.hard_state();
+            let vote = vote.unwrap_or(0);
             let first = core.first_index();
             let last = core.last_index();
             let terms: Vec<String> = (first..=last)
@@ -477,7 +491,7 @@ impl goldenscript::Runner for Group {
             Command::Install(id, index, term) => {
                 let conf = self.node(1).durable.conf_state.clone();
                 assert!(self.core(id).prepare_install(index), "nothing to install");
-                self.call(id, |core| core.install_snapshot(index, term, conf, term));
+                self.call(id, |core| core.install_snapshot(index, term, conf, Some(term)));
             }
             Command::Timeout(id, member, ms) => {
                 self.call(id, |core| core.report_election_timeout(member, ms))

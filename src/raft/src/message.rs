@@ -5,7 +5,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-/// A member ID. 0 means no member.
+/// A member ID. It is never 0, which the wire and disk formats use for "none".
 pub type NodeId = u64;
 
 /// A period with at most one leader (Raft paper, section 5.1). 0 is before the first election.
@@ -65,8 +65,8 @@ impl Entry {
 pub struct HardState {
     /// The latest term that this member has seen.
     pub term: Term,
-    /// The candidate it voted for in that term, or 0.
-    pub vote: NodeId,
+    /// The candidate it voted for in that term.
+    pub vote: Option<NodeId>,
     /// The last entry that is known to be committed.
     pub commit: Index,
 }
@@ -229,8 +229,8 @@ pub enum Payload {
     RecoverResponse { nonce: u64, loss: Loss, last: (Index, Term), voters: BTreeSet<NodeId> },
     /// `commit` never exceeds what the receiver has acknowledged. `read_seq` is the leader's newest
     /// ReadIndex round. `matched` is the last entry that the receiver has acknowledged, with its
-    /// term; the term is 0 if the leader had compacted that entry when it was acknowledged.
-    Heartbeat { commit: Index, read_seq: u64, matched: (Index, Term) },
+    /// term unless the leader had already compacted that entry when it was acknowledged.
+    Heartbeat { commit: Index, read_seq: u64, matched: (Index, Option<Term>) },
     /// The heartbeat response of a halted member (`Violation::halts`). It does not count toward a
     /// quorum.
     Halted { last_index: Index },
@@ -244,9 +244,9 @@ pub enum Payload {
     Propose { entries: Vec<Bytes> },
     /// A follower's request for the read index of a linearizable read.
     ReadIndex { ctx: u64 },
-    /// The response to `ReadIndex`. An `index` of 0 is a rejection: the responder is not the
-    /// leader, or did not commit an entry in its term in time.
-    ReadIndexResponse { ctx: u64, index: Index },
+    /// The response to `ReadIndex`. `index` is `None` if the responder is not the leader, or
+    /// could not confirm its leadership in time.
+    ReadIndexResponse { ctx: u64, index: Option<Index> },
     /// The leader's request that the receiver campaign immediately.
     TimeoutNow,
     /// Offers a snapshot to a follower that needs entries the leader has compacted. The message

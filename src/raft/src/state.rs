@@ -82,15 +82,14 @@ impl State {
             recovered.applied,
         );
 
-        let vote = (hard.vote != 0).then_some(hard.vote);
         let mut rng = SplitMix::new(config.seed ^ config.id.rotate_left(32));
         let election_timer = ElectionTimer::new(&config, &mut rng);
         let recovery = Recovery::new(recovered.loss, &mut rng);
         let mut state = State {
             config,
             term: hard.term,
-            vote,
-            durable_vote: (hard.term, vote),
+            vote: hard.vote,
+            durable_vote: (hard.term, hard.vote),
             log,
             conf: recovered.conf_state,
             is_installing: false,
@@ -123,7 +122,7 @@ impl State {
     }
 
     pub(crate) fn hard_state(&self) -> HardState {
-        HardState { term: self.term, vote: self.vote.unwrap_or(0), commit: self.log.commit() }
+        HardState { term: self.term, vote: self.vote, commit: self.log.commit() }
     }
 
     /// Moves to `term`. Only a new term clears the vote, so a member cannot vote twice in one.
@@ -194,7 +193,7 @@ impl State {
         if from == self.id() {
             self.output.read_states.push(ReadState { ctx, index });
         } else {
-            self.send(from, Payload::ReadIndexResponse { ctx, index: index.unwrap_or(0) });
+            self.send(from, Payload::ReadIndexResponse { ctx, index });
         }
     }
 

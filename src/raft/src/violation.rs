@@ -14,8 +14,9 @@ pub enum Violation {
     /// `leader`, and no recorded `Loss` accounts for that. It may have lost a vote too.
     LostEntries { leader: NodeId, acknowledged: Index, last_index: Index },
     /// This member's committed entries, up to `commit`, conflict with those of `other`: the
-    /// cluster's history has forked.
-    Diverged { other: NodeId, commit: Index },
+    /// cluster's history has forked. `other` is `None` for a snapshot that was installed while no
+    /// leader was known.
+    Diverged { other: Option<NodeId>, commit: Index },
     /// This member's log lists it as the sole voter, yet `leader` is leading or campaigning in the
     /// same cluster. Only an entry that this member committed could have added a second voter, so
     /// that entry must have been lost from its log.

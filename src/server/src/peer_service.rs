@@ -224,7 +224,7 @@ impl Peer for PeerService {
         }
 
         let process = process.map(|other| self.copy_detector.respond_to_probe(&other));
-        let leader = self.status.view().leader;
+        let leader = self.status.view().leader.unwrap_or(0);
         let rollback_remaining = self.peers.rollback_remaining();
         let is_disk_full = self.snapshots.space.lacks_space();
         let is_state_untrusted = self.lifecycle.member_state() == MemberState::Recovering

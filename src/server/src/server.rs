@@ -201,7 +201,7 @@ impl Server {
             tokio::select! {
                 biased;
                 // If no member can take over, the others elect a leader after a timeout.
-                _ignored = consensus.transfer_leadership(0) => {}
+                _ignored = consensus.transfer_leadership(None) => {}
                 () = clock.sleep(settings.election_timeout) => {}
             }
         }

@@ -155,7 +155,7 @@ mod tests {
     async fn create_member(disk: &Arc<dyn Disk>) {
         let data_dir = DataDir::open(disk.clone(), Path::new("/m")).await.unwrap();
         let metadata = WalMetadata { cluster_id: 1, member_id: 2 };
-        let hard_state = Some(HardState { term: 1, vote: 0, commit: 0 });
+        let hard_state = Some(HardState { term: 1, vote: None, commit: 0 });
         let batch = WalBatch { hard_state, ..WalBatch::default() };
         let options = WalOptions::equal(4096);
         let wal_dir = data_dir.wal_dir();

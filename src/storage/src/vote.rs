@@ -31,8 +31,8 @@ pub struct Vote {
     pub metadata: WalMetadata,
     /// The latest term.
     pub term: u64,
-    /// The member voted for in that term, or 0.
-    pub vote: u64,
+    /// The member voted for in that term.
+    pub vote: Option<u64>,
     /// What the member has lost from its log, and has not yet recovered from a leader.
     pub loss: Loss,
     /// Whether this member is the only voter, and so can't recover a loss from a peer.
@@ -57,7 +57,7 @@ impl Vote {
     /// Returns `state` with its term and vote replaced by those of `self`, if these are newer.
     pub fn merged_into(&self, state: HardState) -> HardState {
         // Within one term, having voted is newer than not having voted.
-        let is_newer = (self.term, self.vote != 0) > (state.term, state.vote != 0);
+        let is_newer = (self.term, self.vote.is_some()) > (state.term, state.vote.is_some());
         if is_newer { HardState { term: self.term, vote: self.vote, ..state } } else { state }
     }
 
@@ -75,7 +75,7 @@ impl Vote {
             cluster_id,
             member_id,
             term,
-            vote,
+            vote.unwrap_or(0),
             loss_kind,
             last_term,
             last_index,
@@ -121,6 +121,7 @@ impl Vote {
             _ => Loss::Unknown,
         };
         let metadata = WalMetadata { cluster_id, member_id };
+        let vote = (vote != 0).then_some(vote);
         let vote =
             Vote { metadata, term, vote, loss, is_alone: is_alone != 0, end: (segment, offset) };
         Ok(Some(StoredVote { sequence, vote }))
@@ -397,7 +398,7 @@ mod tests {
         let valid = Vote {
             metadata: WalMetadata { cluster_id: u64::MAX, member_id: u64::MAX },
             term: highest,
-            vote: u64::MAX,
+            vote: Some(u64::MAX),
             loss: Loss::Entries { term: highest, index: highest },
             is_alone: false,
             end: (highest, highest),

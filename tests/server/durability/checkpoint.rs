@@ -144,7 +144,7 @@ impl Member {
             Step::Append(count) => {
                 for _ in 0..count {
                     let commit = self.last_index;
-                    let hard_state = Some(HardState { term: self.term, vote: 1, commit });
+                    let hard_state = Some(HardState { term: self.term, vote: Some(1), commit });
                     let entries = vec![entry(self.term, self.last_index + 1)];
                     self.wal
                         .append(&[WalBatch { hard_state, entries, ..WalBatch::default() }])
@@ -262,7 +262,7 @@ impl Member {
         manifest.sections = vec![("leases".to_string(), leases)];
         self.store_manifest(manifest).await?;
 
-        let hard_state = HardState { term: LATER_TERM, vote: 0, commit: index };
+        let hard_state = HardState { term: LATER_TERM, vote: None, commit: index };
         self.wal.reset(index, LATER_TERM, hard_state).await?;
         self.last_index = index;
         self.term = LATER_TERM;
@@ -502,7 +502,7 @@ fn recovery_discards_a_log_that_conflicts_with_an_installed_snapshot() {
     let disk = sim_disk(2);
     let mut member = block_on(Member::create(&disk)).unwrap();
     let entries = (1..13).map(|index| entry(TERM, index)).collect();
-    let hard_state = Some(HardState { term: TERM, vote: 1, commit: 0 });
+    let hard_state = Some(HardState { term: TERM, vote: Some(1), commit: 0 });
     let batch = WalBatch { hard_state, entries, ..WalBatch::default() };
     block_on(member.wal.append(&[batch])).unwrap();
 
@@ -521,7 +521,7 @@ fn recovery_discards_a_log_that_conflicts_with_an_installed_snapshot() {
         assert_eq!(recovered.log.entries, vec![]);
         assert_eq!(recovered.wal.last_index(), 7);
         let HardState { term, vote, commit } = recovered.log.hard_state;
-        assert_eq!((term, vote, commit), (LATER_TERM, 0, 7), "vote should reset in a new term");
+        assert_eq!((term, vote, commit), (LATER_TERM, None, 7), "vote should reset in a new term");
     }
 }
 
@@ -534,7 +534,7 @@ fn recovery_completes_a_snapshot_install_on_a_full_disk() {
         let disk = sim_disk(2);
         let mut member = block_on(Member::create(&disk)).unwrap();
         for index in 1..=4 {
-            let hard_state = Some(HardState { term: TERM, vote: 1, commit: index });
+            let hard_state = Some(HardState { term: TERM, vote: Some(1), commit: index });
             let entries = vec![Entry { data: vec![1; bytes].into(), ..entry(TERM, index) }];
             let batch = WalBatch { hard_state, entries, reset_to: None };
             block_on(member.wal.append(&[batch])).unwrap();

@@ -81,7 +81,7 @@ async fn wal_round_trips_on_a_real_disk() {
     for index in 1..200 {
         let data = Bytes::from(vec![index as u8; 1000]);
         let entries = vec![Entry { term: 1, index, kind: EntryKind::Normal, data }];
-        let hard_state = Some(HardState { term: 1, vote: 2, commit: index - 1 });
+        let hard_state = Some(HardState { term: 1, vote: Some(2), commit: index - 1 });
         wal.append(&[WalBatch { hard_state, entries, ..WalBatch::default() }]).await.unwrap();
     }
     assert_eq!(wal.segment_count(), 4);
@@ -92,7 +92,7 @@ async fn wal_round_trips_on_a_real_disk() {
     assert!(dir.is_initialized().await.unwrap());
     let (_, state) = Wal::open(disk, &dir.wal_dir(), 150, options).await.unwrap();
     assert_eq!(state.entries.len(), 49);
-    assert_eq!(state.hard_state, HardState { term: 1, vote: 2, commit: 198 });
+    assert_eq!(state.hard_state, HardState { term: 1, vote: Some(2), commit: 198 });
     assert_eq!(state.repaired, None);
 }
 

@@ -22,7 +22,7 @@ const OPTIONS: WalOptions = WalOptions::equal(1536);
 const CHECKPOINT_INDEX: u64 = 6;
 /// Entries are lost, but the member knows the last one that it had.
 const KNOWN_LOSS: Loss = Loss::Entries { term: 3, index: 14 };
-const HARD_STATE: HardState = HardState { term: 3, vote: 7, commit: 13 };
+const HARD_STATE: HardState = HardState { term: 3, vote: Some(7), commit: 13 };
 
 fn entry((term, index): (u64, u64)) -> Entry {
     Entry { term, index, kind: EntryKind::Normal, data: Bytes::from(vec![index as u8; 100]) }
@@ -48,7 +48,7 @@ fn member_disk(seed: u64) -> (SimDisk, Vec<Extent>) {
     for (term, index) in history() {
         // Term 2 commits nothing beyond entry 8, because term 3 overwrites entries 9 and 10.
         let commit = if term == 2 { index.min(9) - 1 } else { index - 1 };
-        let hard_state = Some(HardState { term, vote: 7, commit });
+        let hard_state = Some(HardState { term, vote: Some(7), commit });
         let batch = WalBatch { hard_state, entries: vec![entry((term, index))], reset_to: None };
         block_on(wal.append(&[batch])).unwrap();
     }
@@ -57,7 +57,7 @@ fn member_disk(seed: u64) -> (SimDisk, Vec<Extent>) {
     let WalMetadata { cluster_id, member_id } = METADATA;
     let end = (wal.end().0, 512);
     let vote =
-        Vote { metadata: METADATA, term: 3, vote: 7, loss: Loss::None, is_alone: false, end };
+        Vote { metadata: METADATA, term: 3, vote: Some(7), loss: Loss::None, is_alone: false, end };
     block_on(votes.store(vote)).unwrap();
 
     let manifest = Manifest {
@@ -122,7 +122,9 @@ fn check_salvaged(log: &WalState, vote: &Vote) {
     // Overwritten entries may come back, but never as committed ones.
     let is_overwritten = log.entries.iter().any(|entry| entry.term == 2 && entry.index > 8);
     assert!(!is_overwritten || log.hard_state.commit < 9, "{:?}", log.hard_state);
-    assert!(vote.loss == Loss::Unknown || (log.hard_state.term, log.hard_state.vote) == (3, 7));
+    assert!(
+        vote.loss == Loss::Unknown || (log.hard_state.term, log.hard_state.vote) == (3, Some(7))
+    );
 }
 
 /// Corrupts each location on a fresh disk and starts the member twice. Returns the losses in order,
@@ -288,7 +290,7 @@ fn last_record_with_zeros_and_an_unreadable_block_is_not_torn() {
     let mut wal = block_on(Wal::create(shared(&disk), &dir.wal_dir(), METADATA, options)).unwrap();
     let end = wal.end();
     let vote =
-        Vote { metadata: METADATA, term: 3, vote: 7, loss: Loss::None, is_alone: false, end };
+        Vote { metadata: METADATA, term: 3, vote: Some(7), loss: Loss::None, is_alone: false, end };
     block_on(votes.store(vote)).unwrap();
 
     let data = [vec![0; 2048], vec![1; 10_000]].concat().into();
@@ -329,7 +331,7 @@ fn overwritten_entry_of_a_later_term_is_not_kept() {
     let mut offsets = Vec::new();
     for id in [(1, 1), (2, 2), (1, 2), (1, 3)] {
         offsets.push((wal.extents().pop().unwrap().path, wal.end().1));
-        let hard_state = Some(HardState { term: 3, vote: 0, commit: 1 });
+        let hard_state = Some(HardState { term: 3, vote: None, commit: 1 });
         let batch = WalBatch { hard_state, entries: vec![entry(id)], reset_to: None };
         block_on(wal.append(&[batch])).unwrap();
     }

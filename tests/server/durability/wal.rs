@@ -57,9 +57,13 @@ enum Step {
     Release(u64),
 }
 
-/// A batch whose hard state is given as `(term, vote, commit)`.
+/// A batch whose hard state is given as `(term, vote, commit)`, with 0 for no vote as on disk.
 fn batch(hard_state: Option<(u64, u64, u64)>, entries: Vec<Entry>) -> WalBatch {
-    let hard_state = hard_state.map(|(term, vote, commit)| HardState { term, vote, commit });
+    let hard_state = hard_state.map(|(term, vote, commit)| HardState {
+        term,
+        vote: (vote != 0).then_some(vote),
+        commit,
+    });
     WalBatch { hard_state, entries, ..WalBatch::default() }
 }
 
@@ -96,7 +100,7 @@ fn workload() -> Vec<Step> {
     steps.push(Step::Reset {
         index: 30,
         term: 4,
-        hard_state: HardState { term: 4, vote: 0, commit: 30 },
+        hard_state: HardState { term: 4, vote: None, commit: 30 },
     });
     steps.push(append(Some((4, 2, 30)), (31..34).map(|index| entry(4, index, 100)).collect()));
     steps.push(Step::Release(31));
@@ -220,7 +224,7 @@ async fn check_further_appends(disk: &SimDisk, mut model: Model, count: u64, con
     let term = model.hard_state.term + 1;
     if wal.last_index() < model.checkpoint_index {
         // The crash came between the checkpoint and the reset, so recovery repeats the reset.
-        let state = HardState { term, vote: 0, commit: model.checkpoint_index };
+        let state = HardState { term, vote: None, commit: model.checkpoint_index };
         wal.reset(model.checkpoint_index, term, state).await.unwrap();
         model.hard_state = state;
     }
@@ -510,7 +514,7 @@ fn missing_committed_entry_is_an_error_unless_checkpointed() {
 
     // The log ends at entry 3, but says that entry 4 is committed.
     let (mut wal, _) = open_wal(&disk, 0).unwrap();
-    let hard_state = HardState { term: 1, vote: 1, commit: 4 };
+    let hard_state = HardState { term: 1, vote: Some(1), commit: 4 };
     let false_commit = WalBatch { hard_state: Some(hard_state), ..WalBatch::default() };
     block_on(wal.append(&[false_commit])).unwrap();
     drop(wal);
@@ -528,8 +532,11 @@ fn missing_committed_entry_is_an_error_unless_checkpointed() {
 /// a crash between the two, the missing entries do not indicate corruption.
 #[test]
 fn a_log_that_ends_at_a_reset_opens_although_its_commit_index_is_higher() {
-    let reset =
-        Step::Reset { index: 30, term: 4, hard_state: HardState { term: 4, vote: 0, commit: 33 } };
+    let reset = Step::Reset {
+        index: 30,
+        term: 4,
+        hard_state: HardState { term: 4, vote: None, commit: 33 },
+    };
     let (disk, model) = synced_log(&[reset]);
     let (mut wal, is_equal) =
         block_on(open_and_compare(&disk, &model)).expect("no acknowledged entry should be missing");

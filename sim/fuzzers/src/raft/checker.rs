@@ -11,7 +11,7 @@ use crate::raft::violation::Violation;
 #[derive(Clone, Copy, Default)]
 struct ObservedState {
     term: Term,
-    vote: NodeId,
+    vote: Option<NodeId>,
     commit: Index,
     /// The last committed entry that was seen in its log, even if only other members know that it
     /// is committed.
@@ -60,7 +60,7 @@ impl Checker {
         let id = core.id();
         let hard_state = core.hard_state();
         for ((term, voter), candidate) in self.votes.range((hard_state.term, id)..) {
-            if *voter == id && (*term > hard_state.term || hard_state.vote != *candidate) {
+            if *voter == id && (*term > hard_state.term || hard_state.vote != Some(*candidate)) {
                 return Err(Violation::MonotonicVote(format!(
                     "{id} voted for {candidate} in {term}, but restarted with {hard_state:?}"
                 )));
@@ -154,9 +154,9 @@ impl Checker {
                 seen.term, hard_state.term
             )));
         }
-        if hard_state.term == seen.term && seen.vote != 0 && hard_state.vote != seen.vote {
+        if hard_state.term == seen.term && seen.vote.is_some() && hard_state.vote != seen.vote {
             return Err(Violation::MonotonicVote(format!(
-                "{id} from {} to {}",
+                "{id} from {:?} to {:?}",
                 seen.vote, hard_state.vote
             )));
         }

@@ -184,7 +184,7 @@ impl Member {
         let PendingInstall { state, sender_term, .. } = self.install.take().expect("checked above");
         let Manifest { index, term, ref conf } = state;
         self.disk.put_manifest(state.clone());
-        core.install_snapshot(index, term, conf.clone(), sender_term);
+        core.install_snapshot(index, term, conf.clone(), Some(sender_term));
         self.dispatched = index;
         self.last_written = core.last_index();
         self.machine = state;

@@ -165,7 +165,7 @@ fn proven_commit(follower: &RaftCore, payload: &Payload) -> Index {
         {
             index
         }
-        Payload::Heartbeat { commit, matched: (index, term), .. }
+        Payload::Heartbeat { commit, matched: (index, Some(term)), .. }
             if follower.term_at(index) == Some(term) =>
         {
             commit

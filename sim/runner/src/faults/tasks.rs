@@ -441,7 +441,7 @@ async fn isolate_after_transfer(cluster: &Cluster, member: usize, inbound_cut_ms
         // 0 means the member with the most complete log.
         let _may_fail = tokio::time::timeout(
             ms(10_000),
-            server.maintenance.transfer_leadership(&detcd_server::Caller::server(), 0),
+            server.maintenance.transfer_leadership(&detcd_server::Caller::server(), None),
         )
         .await;
     }));

@@ -85,7 +85,7 @@ async fn make_leader(cluster: &Cluster, member: usize) -> Result<(), Violation> 
 
         let id = cluster.server(member).ok_or(Error::Stopped)?.settings.member_id;
         call(cluster, leader, |server| async move {
-            server.maintenance.transfer_leadership(&Caller::server(), id).await.map(drop)
+            server.maintenance.transfer_leadership(&Caller::server(), Some(id)).await.map(drop)
         })
         .await
     })

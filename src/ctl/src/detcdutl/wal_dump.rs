@@ -140,6 +140,7 @@ impl<W: Write> Printer<W> {
         let cluster = format!("{:x}", header.metadata.cluster_id);
         if self.is_json {
             let HardState { term, vote, commit } = header.hard_state;
+            let vote = vote.unwrap_or(0);
             let line = json!({
                 "type": "segment", "segment": name, "firstIndex": header.name.first_index,
                 "nodeID": member, "clusterID": cluster,
@@ -192,6 +193,7 @@ impl<W: Write> Printer<W> {
 
     fn hard_state(&mut self, state: &HardState) -> io::Result<()> {
         let HardState { term, vote, commit } = *state;
+        let vote = vote.unwrap_or(0);
         if self.is_json {
             let vote = format!("{vote:x}");
             let line = json!({ "type": "state", "term": term, "vote": vote, "commit": commit });

@@ -80,7 +80,7 @@ impl Leader {
         for (&to, progress) in &self.progress {
             // The follower may commit only what it has acknowledged. Its later entries may differ.
             let commit = state.log.commit().min(progress.matched);
-            let matched = (progress.matched, progress.matched_term.unwrap_or(0));
+            let matched = (progress.matched, progress.matched_term);
             state.send(to, Payload::Heartbeat { commit, read_seq, matched });
         }
     }

@@ -151,7 +151,10 @@ fn write_stall(pages: &Pages) -> Option<String> {
     // The extra second lets a local stall, which is the more specific reason, be reported first.
     let view = pages.status.view();
     let seconds = (pages.clock.now() - view.committed_at).as_secs();
-    if view.leader != 0 && view.commit < view.last_index && Duration::from_secs(seconds) > limit {
+    if view.leader.is_some()
+        && view.commit < view.last_index
+        && Duration::from_secs(seconds) > limit
+    {
         return Some(format!("COMMIT STALLED: no quorum has accepted a write for {seconds} s"));
     }
     None

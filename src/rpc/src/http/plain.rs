@@ -246,7 +246,7 @@ fn status(pages: &Pages) -> String {
     for (name, id) in [
         ("member_id", pages.settings.member_id),
         ("cluster_id", pages.settings.cluster_id),
-        ("leader", view.leader),
+        ("leader", view.leader.unwrap_or(0)),
     ] {
         status[name] = format!("{id:x}").into();
     }
@@ -291,7 +291,7 @@ fn variables(pages: &Pages) -> String {
         "term": view.term,
         "commit": view.commit,
         "applied": view.applied,
-        "lead": format!("{:x}", view.leader),
+        "lead": format!("{:x}", view.leader.unwrap_or(0)),
         "raftState": if view.is_leader { "StateLeader" } else { "StateFollower" },
     });
     serde_json::json!({ "raft.status": status }).to_string()

@@ -25,6 +25,7 @@ use crate::metrics::hex;
 use crate::settings::KeyMemoryExceeded;
 use crate::transport::peer::Peer;
 use crate::transport::pushes::Chunks;
+use crate::transport::wire;
 use bytes::{Buf, Bytes, BytesMut};
 use detcd_env::recorder;
 use detcd_env::recorder::Transfer as Step;
@@ -222,7 +223,7 @@ impl Source {
     /// may need this member for a quorum.
     fn is_replaced(self, owner: &Checkpointer) -> bool {
         let leader = owner.handles.status.view().leader;
-        leader != 0 && self.is_offered && leader != self.from
+        self.is_offered && leader.is_some_and(|leader| leader != self.from)
     }
 
     /// Sends the request for a transfer. While this member has no connection to the leader, it
@@ -283,7 +284,7 @@ struct Received {
     state: StateMachine,
     /// The data files that hold its records.
     metas: Vec<DataFileMeta>,
-    sender_term: Term,
+    sender_term: Option<Term>,
 }
 
 /// Fetches a checkpoint, with retries. Returns false after too many attempts
@@ -369,8 +370,8 @@ struct Transfer {
     files: Vec<Arc<DataFile>>,
     /// Writes the data file that is arriving now.
     receiver: Option<DataFileReceiver>,
-    /// The sender's Raft term when it sent the last chunk.
-    sender_term: Term,
+    /// The sender's Raft term when it sent the last chunk. Older releases do not send it.
+    sender_term: Option<Term>,
 }
 
 impl Transfer {
@@ -532,7 +533,7 @@ async fn fetch(
         // An empty chunk marks the end.
         if data.is_empty() {
             sender.transfer_succeeded();
-            transfer.sender_term = term;
+            transfer.sender_term = wire::nonzero(term);
             if !transfer.is_complete() {
                 return Err(FetchError::Transfer("sender ended the transfer early".to_string()));
             }

@@ -95,9 +95,9 @@ pub(crate) enum Event {
         peer: NodeId,
         ok: bool,
     },
-    /// Transfer leadership to `target`, or to a member chosen by Raft if `target` is 0.
+    /// Transfer leadership to `target`, or to a member chosen by Raft if there is none.
     TransferLeader {
-        target: NodeId,
+        target: Option<NodeId>,
         done: oneshot::Sender<Result<()>>,
     },
 }
@@ -115,7 +115,7 @@ pub(crate) struct Replacement {
     /// The data files that hold its records. They are already open in the data file table.
     pub(crate) files: Vec<DataFileMeta>,
     /// The Raft term of the member that sent it.
-    pub(crate) sender_term: Term,
+    pub(crate) sender_term: Option<Term>,
     pub(crate) done: oneshot::Sender<()>,
 }
 
@@ -124,6 +124,6 @@ pub(crate) struct Installed {
     pub(crate) applied: Position,
     pub(crate) conf_state: ConfState,
     pub(crate) members: Vec<raftpb::Member>,
-    pub(crate) sender_term: Term,
+    pub(crate) sender_term: Option<Term>,
     pub(crate) done: oneshot::Sender<()>,
 }

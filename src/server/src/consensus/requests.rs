@@ -38,13 +38,13 @@ impl Consensus {
         response.await.map_err(|_| Error::Stopped)?.map(|_| ())
     }
 
-    /// Transfers leadership to `target`, or to a member chosen by the leader if `target` is 0.
+    /// Transfers leadership to `target`, or to a member chosen by the leader if there is none.
     ///
     /// # Errors
     /// Returns `NotLeader` if this member is not the leader, `BadLeaderTransferee` if there is no
     /// valid target, `Timeout` if the transfer does not finish in time, or `Stopped` if the server
     /// has stopped.
-    pub async fn transfer_leadership(&self, target: NodeId) -> Result<()> {
+    pub async fn transfer_leadership(&self, target: Option<NodeId>) -> Result<()> {
         let (done, response) = oneshot::channel();
         self.send(Event::TransferLeader { target, done }).await?;
         response.await.map_err(|_| Error::Stopped)?

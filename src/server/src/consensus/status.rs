@@ -20,8 +20,7 @@ const REPLAY_POLL: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy, Debug, Default)]
 pub struct View {
     pub term: Term,
-    /// 0 when no leader is known.
-    pub leader: NodeId,
+    pub leader: Option<NodeId>,
     pub is_leader: bool,
     /// Whether this member is a learner, which does not vote.
     pub is_learner: bool,
@@ -92,7 +91,7 @@ impl RaftStatus {
     /// Whether a leader is known.
     #[inline]
     pub fn has_leader(&self) -> bool {
-        self.view().leader != 0
+        self.view().leader.is_some()
     }
 
     /// Checks for a leader on behalf of a client that requires one (`hasleader` metadata).
@@ -107,7 +106,11 @@ impl RaftStatus {
     #[inline]
     pub fn check_leader(&self) -> Result<()> {
         let view = self.view();
-        if view.leader == 0 && view.is_election_overdue { Err(Error::NoLeader) } else { Ok(()) }
+        if view.leader.is_none() && view.is_election_overdue {
+            Err(Error::NoLeader)
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks that this member is not a learner.

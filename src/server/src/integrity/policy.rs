@@ -18,9 +18,6 @@ use detcd_env::recorder::Integrity;
 use detcd_raft::NodeId;
 use std::collections::BTreeMap;
 
-/// The leadership transfer target that lets the Raft core choose the most up-to-date member.
-const BEST_TRANSFEREE: NodeId = 0;
-
 /// The trust level of a member's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DataState {
@@ -51,8 +48,7 @@ pub(crate) enum Event {
 /// The facts about leadership and rebuilds that the policy needs to choose an action.
 #[derive(Clone, Copy)]
 pub(crate) struct PolicyInput {
-    /// 0 if none is known.
-    pub(crate) leader: NodeId,
+    pub(crate) leader: Option<NodeId>,
     pub(crate) is_leader: bool,
     /// An earlier `Action::Rebuild` has not begun yet.
     pub(crate) is_rebuild_queued: bool,
@@ -61,8 +57,9 @@ pub(crate) struct PolicyInput {
 /// What the member must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Transfer leadership to the given member, because only a follower can install a state.
-    TransferLeadership(NodeId),
+    /// Transfer leadership to the given member or the best one, because only a follower can
+    /// install a state.
+    TransferLeadership(Option<NodeId>),
     /// Replace the local state with the given member's.
     Rebuild(NodeId),
     /// Raise the CORRUPT alarm. The correct state is unknown, so an operator must decide.
@@ -206,7 +203,7 @@ impl Policy {
             // The members that have not responded may lag and need a checkpoint from their leader,
             // but a quarantined leader sends none.
             Verdict::Inconclusive if self.state == DataState::Quarantined && input.is_leader => {
-                Some(Action::TransferLeadership(BEST_TRANSFEREE))
+                Some(Action::TransferLeadership(None))
             }
             Verdict::Inconclusive => None,
         }
@@ -217,8 +214,11 @@ impl Policy {
     /// is known to be reachable.
     fn replace_lost(&mut self, others: &[NodeId], input: PolicyInput) -> Option<Action> {
         assert!(!others.is_empty(), "a single member stops if it loses its state");
-        if self.attempts.is_multiple_of(2) && others.contains(&input.leader) {
-            self.repair_from(input.leader, input)
+        if let Some(leader) = input.leader
+            && self.attempts.is_multiple_of(2)
+            && others.contains(&leader)
+        {
+            self.repair_from(leader, input)
         } else {
             self.repair_from(others[self.attempts / 2 % others.len()], input)
         }
@@ -228,7 +228,7 @@ impl Policy {
     /// because only a follower can install a state.
     fn repair_from(&mut self, source: NodeId, input: PolicyInput) -> Option<Action> {
         let action = if input.is_leader {
-            Action::TransferLeadership(source)
+            Action::TransferLeadership(Some(source))
         } else if input.is_rebuild_queued {
             // Don't count this as an attempt: advancing the rotation could skip the same source
             // every time.
@@ -329,7 +329,7 @@ mod tests {
         ) -> Result<String, Box<dyn std::error::Error>> {
             let event = match command {
                 Command::Leader(leader) => {
-                    self.input.leader = *leader;
+                    self.input.leader = (*leader != 0).then_some(*leader);
                     self.input.is_leader = *leader == 1;
                     return Ok(String::new());
                 }
@@ -361,7 +361,7 @@ mod tests {
     #[test]
     fn script() {
         let policy = Policy::new(Integrity::Unverified, false);
-        let input = PolicyInput { leader: 2, is_leader: false, is_rebuild_queued: false };
+        let input = PolicyInput { leader: Some(2), is_leader: false, is_rebuild_queued: false };
         goldenscript::run(&mut Script { policy, input }, "testdata/integrity").unwrap();
     }
 }

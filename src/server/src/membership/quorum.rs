@@ -37,10 +37,10 @@ impl QuorumLog {
 
         while self.lifecycle.stop_reason().is_none() {
             let now = clock.now();
-            if self.status.has_leader() {
+            if let Some(leader) = self.status.view().leader {
                 if is_reported {
                     tracing::info!(
-                        leader = self.state.describe_member(self.status.view().leader),
+                        leader = self.state.describe_member(leader),
                         "quorum established"
                     );
                 }

@@ -261,8 +261,8 @@ impl LogWriter {
         // The initial values come from disk.
         let Vote { term, vote, .. } = self.vote;
         debug_assert!(
-            state.term > term || (state.term == term && [0, state.vote].contains(&vote)),
-            "{state:?} follows the vote for {vote:x} in term {term}"
+            state.term > term || (state.term == term && [None, state.vote].contains(&vote)),
+            "{state:?} follows the vote for {vote:x?} in term {term}"
         );
 
         self.vote.term = state.term;
@@ -273,8 +273,8 @@ impl LogWriter {
     /// longer promises anything.
     fn is_durable(&self, message: &Message) -> bool {
         let is_kept = match message.payload {
-            Payload::Vote { .. } => self.vote.vote == message.from,
-            Payload::VoteResponse { granted: true } => self.vote.vote == message.to,
+            Payload::Vote { .. } => self.vote.vote == Some(message.from),
+            Payload::VoteResponse { granted: true } => self.vote.vote == Some(message.to),
             Payload::AppendResponse { index, reject: None } => index <= self.wal.last_index(),
             _ => return true,
         };
@@ -413,7 +413,7 @@ fn record_persisted(sink: &dyn Recorder, records: &[WalBatch], took: std::time::
     while let Some(HardState { term, vote, commit }) = states.next() {
         // Every vote is recorded, even one that a later term in the same batch has replaced.
         if states.peek().is_none_or(|next| (next.term, next.vote) != (term, vote)) {
-            sink.record(&recorder::Event::HardState { term, vote, commit });
+            sink.record(&recorder::Event::HardState { term, vote: vote.unwrap_or(0), commit });
         }
     }
 
@@ -443,7 +443,7 @@ mod tests {
             |index| Entry { term: 1, index, kind: EntryKind::Normal, data: vec![0; 10].into() };
         let record = |reset_to, indexes: std::ops::RangeInclusive<u64>| WalBatch {
             reset_to,
-            hard_state: Some(HardState { term: 1, vote: 2, commit: *indexes.end() }),
+            hard_state: Some(HardState { term: 1, vote: Some(2), commit: *indexes.end() }),
             entries: indexes.map(entry).collect(),
         };
 

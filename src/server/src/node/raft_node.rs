@@ -91,8 +91,8 @@ pub(super) struct QueuedConfChange {
 
 /// A leadership transfer that a caller is waiting for.
 struct LeaderTransfer {
-    /// 0 if any other member will do.
-    target: NodeId,
+    /// `None` if any other member will do.
+    target: Option<NodeId>,
     deadline: MonotonicTime,
     /// Whether the target has become the leader. It may step down again before the next tick.
     has_target_led: bool,
@@ -432,18 +432,18 @@ impl Node {
     /// Whether no leader has been known for a whole request timeout.
     fn is_leaderless_past_timeout(&self, now: MonotonicTime) -> bool {
         let view = self.handles.status.view();
-        view.leader == 0
+        view.leader.is_none()
             && now - view.leaderless_since >= self.handles.context.settings.request_timeout()
     }
 
-    /// Starts to transfer leadership to `target`, or to a member of the core's choice if that is 0.
-    fn start_leader_transfer(&mut self, target: NodeId, done: oneshot::Sender<Result<()>>) {
+    /// Starts to transfer leadership to `target`, or else to a member of the core's choice.
+    fn start_leader_transfer(&mut self, target: Option<NodeId>, done: oneshot::Sender<Result<()>>) {
         let started = if !self.core.is_leader() {
             Err(Error::NotLeader)
-        } else if target == 0 {
-            self.core.transfer_to_best_voter().map_err(|_| Error::BadLeaderTransferee)
-        } else {
+        } else if let Some(target) = target {
             self.core.transfer_leader(target).map_err(|_| Error::BadLeaderTransferee)
+        } else {
+            self.core.transfer_to_best_voter().map_err(|_| Error::BadLeaderTransferee)
         };
 
         match started {
@@ -464,10 +464,10 @@ impl Node {
     fn finish_leader_transfers(&mut self, now: MonotonicTime) {
         let leader = self.core.leader();
         for transfer in std::mem::take(&mut self.leader_transfers) {
-            let is_done = if transfer.target == 0 {
+            let is_done = if transfer.target.is_none() {
                 leader.is_some_and(|leader| leader != self.core.id())
             } else {
-                transfer.has_target_led || leader == Some(transfer.target)
+                transfer.has_target_led || leader == transfer.target
             };
             if is_done {
                 let _gone = transfer.done.send(Ok(()));
@@ -871,21 +871,19 @@ impl Node {
     /// Publishes a new role, term or leader to the other tasks, the metrics and the log.
     fn role_changed(&mut self, soft_state: SoftState) {
         let SoftState { leader, role, term } = soft_state;
-        // As in the etcd API, the published status uses 0 for "no leader".
-        let leader = leader.unwrap_or(0);
         let now = self.handles.context.clock.now();
         let before = self.handles.status.view();
         let is_leader = role == RoleKind::Leader;
-        assert!(!is_leader || leader == self.core.id(), "the leader of {term} follows {leader:x}");
+        assert_eq!(is_leader, leader == Some(self.core.id()), "{soft_state:?}");
         assert!(term >= before.term, "term regressed from {} to {term}", before.term);
         debug_assert!(
-            term > before.term || before.leader == 0 || [0, before.leader].contains(&leader),
-            "term {term} has two leaders: {:x} and {leader:x}",
+            term > before.term || before.leader.zip(leader).is_none_or(|(old, new)| old == new),
+            "term {term} has two leaders: {:x?} and {leader:x?}",
             before.leader
         );
 
         self.handles.status.update(|view| {
-            if before.leader != 0 && leader == 0 {
+            if before.leader.is_some() && leader.is_none() {
                 view.leaderless_since = now;
                 view.is_election_overdue = false;
             }
@@ -895,16 +893,18 @@ impl Node {
         });
 
         let metrics = &self.handles.context.metrics;
-        metrics.has_leader.set(i64::from(leader != 0));
+        metrics.has_leader.set(i64::from(leader.is_some()));
         metrics.is_leader.set(i64::from(is_leader));
-        if leader != 0 && leader != before.leader {
+        if let Some(leader) = leader
+            && Some(leader) != before.leader
+        {
             metrics.leader_changes_seen_total.inc();
             // etcd's Raft library logs the same message.
             let own_id = self.handles.context.settings.member_id;
             tracing::info!("raft.node: {own_id:x} elected leader {leader:x} at term {term}");
 
             for transfer in &mut self.leader_transfers {
-                transfer.has_target_led |= transfer.target == leader;
+                transfer.has_target_led |= transfer.target == Some(leader);
             }
         }
 
@@ -920,6 +920,8 @@ impl Node {
             RoleKind::Candidate => RoleName::Candidate,
             RoleKind::Leader => RoleName::Leader,
         };
+        // The log and the flight recording use ID 0 for "no leader".
+        let leader = leader.unwrap_or(0);
         tracing::info!(
             ?role,
             term,

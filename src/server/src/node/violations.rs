@@ -69,7 +69,7 @@ impl Violations {
                  {commit}, conflict with those of {}. A majority has lost acknowledged writes, or \
                  has started from older copies of its data. Keep this data directory, because it \
                  may be the only one with those writes. Then choose one history ({RUNBOOK})",
-                self.state.describe_member(other)
+                other.map_or("a snapshot".to_string(), |other| self.state.describe_member(other))
             ),
             Violation::UnknownLeader { leader } => format!(
                 "this member has lost log entries: its log lists it as the only voter, but {} \

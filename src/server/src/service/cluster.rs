@@ -183,13 +183,13 @@ impl ClusterService {
                 changed => return changed,
             }
 
-            if kind == ConfChangeKind::AddVoter && self.status.view().leader == 0 {
+            if kind == ConfChangeKind::AddVoter && self.status.view().leader.is_none() {
                 self.check_started_voters()?;
             }
 
             // No leader has accepted the change, so it is safe to retry.
             if self.context.clock.now() >= deadline {
-                let known = self.status.view().leader != 0;
+                let known = self.status.view().leader.is_some();
                 return Err(if known { Error::Timeout } else { Error::NoLeader });
             }
             self.context.clock.sleep(RETRY_PAUSE).await;
@@ -263,7 +263,7 @@ impl ClusterService {
         // A membership change is never resent, because it may have been applied even if the
         // response was lost. Send a side-effect-free request first, so that most connection
         // failures surface before the change is sent.
-        let leader = self.status.view().leader;
+        let leader = self.status.view().leader.ok_or(Error::NotLeader)?;
         let info = self
             .context
             .clock

@@ -167,10 +167,10 @@ impl LeaseService {
     /// is still the leader and its messages arrive. That means dialing works only from the leader
     /// to this member. No election will fix this, so the client must switch members before its
     /// lease expires.
-    fn is_unreachable(&self, leader: NodeId, started: MonotonicTime) -> bool {
+    fn is_unreachable(&self, leader: Option<NodeId>, started: MonotonicTime) -> bool {
         self.context.clock.now() - started >= self.context.settings.election_timeout
             && self.status.view().leader == leader
-            && self.peers.is_in_contact(leader)
+            && leader.is_some_and(|leader| self.peers.is_in_contact(leader))
     }
 
     /// Returns a lease's remaining TTL and, if requested, its attached keys.
@@ -285,7 +285,7 @@ impl LeaseService {
             }));
         }
 
-        let leader = self.status.view().leader;
+        let leader = self.status.view().leader.ok_or(Error::NoLeader)?;
         let (mut client, header) = self.peers.client(leader).ok_or(Error::NoLeader)?;
         let request = PeerLeaseTimeToLiveRequest { header: Some(header), id };
         let response = client.lease_time_to_live(request).await;
@@ -356,7 +356,9 @@ impl LeaseService {
             if view.is_leader {
                 return self.lease_driver.renew_as_leader(ids).await;
             }
-            let (mut client, header) = self.peers.client(view.leader).ok_or(Error::NoLeader)?;
+
+            let leader = view.leader.ok_or(Error::NoLeader)?;
+            let (mut client, header) = self.peers.client(leader).ok_or(Error::NoLeader)?;
             let request = LeaseRenewRequest { header: Some(header), ids: ids.to_vec() };
             let response = client.lease_renew(request).await.map_err(|_| Error::LeaderChanged)?;
             Ok(response.into_inner().ttls)
@@ -373,15 +375,14 @@ impl LeaseService {
 
     /// Completes when a call to `leader` should be abandoned: after two election timeouts, or soon
     /// after another member has become the leader.
-    async fn leader_timeout(&self, leader: NodeId) {
+    async fn leader_timeout(&self, leader: Option<NodeId>) {
         let limit = 2 * self.context.settings.election_timeout;
         self.context.clock.within(limit, self.leader_replaced(leader)).await;
     }
 
-    /// Completes soon after another member has become the leader. A leader of 0 means that none is
-    /// known.
-    async fn leader_replaced(&self, leader: NodeId) {
-        while [0, leader].contains(&self.status.view().leader) {
+    /// Completes soon after a member other than `leader` has become the leader.
+    async fn leader_replaced(&self, leader: Option<NodeId>) {
+        while [None, leader].contains(&self.status.view().leader) {
             self.context.clock.sleep(RETRY_PAUSE).await;
         }
     }

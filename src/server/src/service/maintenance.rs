@@ -79,7 +79,7 @@ impl MaintenanceService {
             header: Some(self.status.header_at(state.store.revision())),
             version: ETCD_VERSION.to_string(),
             db_size: size,
-            leader: view.leader,
+            leader: view.leader.unwrap_or(0),
             raft_index: view.commit,
             raft_term: view.term,
             raft_applied_index: state.applied().index,
@@ -96,9 +96,9 @@ impl MaintenanceService {
     }
 
     /// The operator-facing error messages for the status response.
-    fn status_errors(&self, state: &StateMachine, leader: NodeId) -> Vec<String> {
+    fn status_errors(&self, state: &StateMachine, leader: Option<NodeId>) -> Vec<String> {
         let mut errors = Vec::new();
-        if leader == 0 {
+        if leader.is_none() {
             errors.push("etcdserver: no leader".to_string());
         }
         if self.space.is_disk_full() {
@@ -191,11 +191,11 @@ impl MaintenanceService {
         }))
     }
 
-    /// Transfers leadership to `target`, or to a member chosen by the leader if `target` is 0.
+    /// Transfers leadership to `target`, or to a member chosen by the leader if there is none.
     ///
     /// # Errors
     /// Fails like `move_leader`.
-    pub async fn transfer_leadership(&self, caller: &Caller, target: NodeId) -> Result<()> {
+    pub async fn transfer_leadership(&self, caller: &Caller, target: Option<NodeId>) -> Result<()> {
         self.permissions.check_admin(caller).await?;
         self.consensus.transfer_leadership(target).await
     }
@@ -214,7 +214,7 @@ impl MaintenanceService {
         if !self.state.read().members.voters().contains(&target) {
             return Err(Error::BadLeaderTransferee);
         }
-        self.consensus.transfer_leadership(target).await
+        self.consensus.transfer_leadership(Some(target)).await
     }
 
     /// Validates, starts or cancels a cluster downgrade.

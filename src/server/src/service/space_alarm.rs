@@ -68,7 +68,7 @@ impl SpaceAlarm {
         // member with little memory does not block writes cluster-wide.
         let limit = self.context.settings.limits.memory();
         let view = self.status.view();
-        if key_bytes > limit.usable_bytes() && view.leader != 0 && !view.is_leader {
+        if key_bytes > limit.usable_bytes() && view.leader.is_some() && !view.is_leader {
             self.lifecycle
                 .stop(StopReason::Failed(KeyMemoryExceeded { limit, key_bytes }.to_string()));
         }

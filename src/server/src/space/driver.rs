@@ -122,8 +122,10 @@ impl SpaceDriver {
             Action::TransferLeadership(target) => {
                 let (done, _ignored) = oneshot::channel();
                 // If the consensus task has exited, the server is shutting down.
-                let _stopping =
-                    self.inbox.send(consensus::Event::TransferLeader { target, done }).await;
+                let _stopping = self
+                    .inbox
+                    .send(consensus::Event::TransferLeader { target: Some(target), done })
+                    .await;
             }
         }
     }

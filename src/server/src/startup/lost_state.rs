@@ -179,7 +179,7 @@ mod tests {
         let entry = |index| Entry { term: 4, index, kind: EntryKind::Normal, data: Bytes::new() };
         WalState {
             metadata: WalMetadata { cluster_id: 1, member_id: 2 },
-            hard_state: HardState { term: 5, vote: 0, commit },
+            hard_state: HardState { term: 5, vote: None, commit },
             entries: (first..first + 3).map(entry).collect(),
             covered: Vec::new(),
             term_at_checkpoint: None,

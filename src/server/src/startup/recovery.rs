@@ -62,7 +62,7 @@ impl Recovery {
         recorder.record(&recorder::Event::Recovered {
             member: self.member_id,
             term: core.hard_state.term,
-            vote: core.hard_state.vote,
+            vote: core.hard_state.vote.unwrap_or(0),
             last_index: core.entries.last().map_or(core.snapshot_index, |entry| entry.index),
             commit: core.hard_state.commit,
             applied: core.applied,
@@ -269,7 +269,7 @@ async fn create_log(
     // would leave this member without its identity.
     let term = wal.hard_state().term;
     let is_alone = !config.joins() && config.initial_cluster.len() == 1;
-    let vote = Vote { metadata, term, vote: 0, loss: Loss::None, is_alone, end: wal.end() };
+    let vote = Vote { metadata, term, vote: None, loss: Loss::None, is_alone, end: wal.end() };
     votes.store(vote).await?;
     Ok(remotes)
 }
@@ -516,7 +516,7 @@ fn bootstrap(config: &ServerConfig) -> Result<(WalMetadata, WalBatch), StartErro
         });
     }
 
-    let hard_state = HardState { term: 1, vote: 0, commit: entries.len() as u64 };
+    let hard_state = HardState { term: 1, vote: None, commit: entries.len() as u64 };
     Ok((metadata, WalBatch { hard_state: Some(hard_state), entries, ..WalBatch::default() }))
 }
 

@@ -143,7 +143,7 @@ impl CopyDetector {
             cluster_id: self.context.settings.cluster_id,
             member_id: self.context.settings.member_id,
             is_usable: !has_halted && self.lifecycle.stop_reason().is_none(),
-            has_leader: view.leader != 0,
+            has_leader: view.leader.is_some(),
             last_term: view.last_term,
             last_index: view.last_index,
             commit: view.commit,

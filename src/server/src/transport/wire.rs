@@ -87,6 +87,7 @@ fn encode_payload(payload: Payload) -> Wire {
             })
         }
         Payload::Heartbeat { commit, read_seq, matched: (matched_index, matched_term) } => {
+            let matched_term = matched_term.unwrap_or(0);
             Wire::Heartbeat(pb::Heartbeat { commit, read_seq, matched_index, matched_term })
         }
         Payload::BeyondLog { index } => Wire::BeyondLog(index),
@@ -97,7 +98,7 @@ fn encode_payload(payload: Payload) -> Wire {
         Payload::Propose { entries } => Wire::Propose(pb::Propose { entries }),
         Payload::ReadIndex { ctx } => Wire::ReadIndex(pb::ReadIndex { ctx }),
         Payload::ReadIndexResponse { ctx, index } => {
-            Wire::ReadIndexResponse(pb::ReadIndexResponse { ctx, index })
+            Wire::ReadIndexResponse(pb::ReadIndexResponse { ctx, index: index.unwrap_or(0) })
         }
         Payload::TimeoutNow => Wire::TimeoutNow(pb::TimeoutNow {}),
         Payload::Snapshot { index, term, conf_state } => Wire::Snapshot(pb::SnapshotOffer {
@@ -148,7 +149,7 @@ fn decode_payload(from: NodeId, payload: Wire) -> Option<Payload> {
             voters: wire.voters.into_iter().collect(),
         },
         Wire::Heartbeat(wire) => {
-            let matched = (wire.matched_index, wire.matched_term);
+            let matched = (wire.matched_index, nonzero(wire.matched_term));
             Payload::Heartbeat { commit: wire.commit, read_seq: wire.read_seq, matched }
         }
         Wire::BeyondLog(index) => Payload::BeyondLog { index },
@@ -166,7 +167,7 @@ fn decode_payload(from: NodeId, payload: Wire) -> Option<Payload> {
         }
         Wire::ReadIndex(wire) => Payload::ReadIndex { ctx: wire.ctx },
         Wire::ReadIndexResponse(wire) => {
-            Payload::ReadIndexResponse { ctx: wire.ctx, index: wire.index }
+            Payload::ReadIndexResponse { ctx: wire.ctx, index: nonzero(wire.index) }
         }
         Wire::TimeoutNow(_) => Payload::TimeoutNow,
         Wire::Snapshot(wire) => {
@@ -177,6 +178,11 @@ fn decode_payload(from: NodeId, payload: Wire) -> Option<Payload> {
             Payload::Snapshot { index: wire.index, term: wire.term, conf_state }
         }
     })
+}
+
+/// Decodes an optional term or index, for which the peer protocol uses 0 as "none".
+pub(crate) fn nonzero(number: u64) -> Option<u64> {
+    (number != 0).then_some(number)
 }
 
 fn encode_response(index: Index, reject: Option<RejectHint>) -> pb::AppendResponse {

@@ -530,7 +530,7 @@ fn first_revisions(
 
 /// Creates an empty log that begins after `index`.
 async fn create_log(dir: &DataDir, metadata: WalMetadata, index: u64) -> Result<(), StorageError> {
-    let hard_state = HardState { term: FIRST_TERM, vote: 0, commit: index };
+    let hard_state = HardState { term: FIRST_TERM, vote: None, commit: index };
     let begin = WalBatch {
         reset_to: Some((index, FIRST_TERM)),
         hard_state: Some(hard_state),

@@ -245,7 +245,7 @@ async fn finish_install(
 
     // A vote is only valid for its own term.
     let before = log.hard_state;
-    let vote = if term > before.term { 0 } else { before.vote };
+    let vote = if term > before.term { None } else { before.vote };
     let hard_state = HardState { term: before.term.max(term), vote, commit: index };
     match wal.reset(index, term, hard_state).await {
         // The snapshot may have filled the disk. Free the segments that it replaces, and retry.

@@ -390,7 +390,7 @@ impl Log {
     /// The HardState for the new log. Its term is at least that of the last kept entry.
     fn salvaged_hard_state(&self) -> HardState {
         if self.hard_state.term < self.end().term {
-            HardState { term: self.end().term, vote: 0, commit: self.commit }
+            HardState { term: self.end().term, vote: None, commit: self.commit }
         } else {
             HardState { commit: self.commit, ..self.hard_state }
         }

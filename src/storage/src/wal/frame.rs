@@ -134,7 +134,7 @@ impl<'a> BatchWriter<'a> {
     pub(crate) fn hard_state(&mut self, state: &HardState) {
         let start = self.begin(KIND_HARD_STATE, 0, HARD_STATE_BYTES);
         self.buffer.put_u64_le(state.term);
-        self.buffer.put_u64_le(state.vote);
+        self.buffer.put_u64_le(state.vote.unwrap_or(0));
         self.buffer.put_u64_le(state.commit);
         self.end(start);
     }
@@ -380,7 +380,7 @@ fn parse(record: &[u8]) -> Option<Record> {
     match tag[0] {
         KIND_HARD_STATE if record.len() == HARD_STATE_BYTES => {
             let term = u64_at(body, 0);
-            let vote = u64_at(body, 8);
+            let vote = Some(u64_at(body, 8)).filter(|vote| *vote != 0);
             let commit = u64_at(body, 16);
             Some(Record::HardState(HardState { term, vote, commit }))
         }
@@ -471,7 +471,7 @@ mod tests {
     const POSITION: BatchPosition =
         BatchPosition { cluster_id: 1, member_id: 2, segment: 3, offset: 64 };
     const EXPECTED: ExpectedBatch = ExpectedBatch { sequence: 9, chain: 77 };
-    const STATE: HardState = HardState { term: 5, vote: 1, commit: 12 };
+    const STATE: HardState = HardState { term: 5, vote: Some(1), commit: 12 };
 
     /// An entry with `index` bytes of data.
     fn entry(index: u64) -> Entry {
@@ -549,8 +549,8 @@ mod tests {
             |writer| writer.entry(&entry(u64::MAX, 1)),
             |writer| writer.reset(u64::MAX, 1),
             |writer| writer.reset(1, u64::MAX),
-            |writer| writer.hard_state(&HardState { term: u64::MAX, vote: 0, commit: 1 }),
-            |writer| writer.hard_state(&HardState { term: 1, vote: 0, commit: u64::MAX }),
+            |writer| writer.hard_state(&HardState { term: u64::MAX, vote: None, commit: 1 }),
+            |writer| writer.hard_state(&HardState { term: 1, vote: None, commit: u64::MAX }),
         ];
 
         let position = BatchPosition { cluster_id: 1, member_id: 2, segment: 3, offset: 0 };

@@ -109,7 +109,7 @@ impl SegmentHeader {
             self.metadata.cluster_id,
             self.metadata.member_id,
             self.hard_state.term,
-            self.hard_state.vote,
+            self.hard_state.vote.unwrap_or(0),
             self.hard_state.commit,
             self.batch,
         ];
@@ -160,7 +160,7 @@ impl SegmentHeader {
         Ok(SegmentHeader {
             name,
             metadata: WalMetadata { cluster_id, member_id },
-            hard_state: HardState { term, vote, commit },
+            hard_state: HardState { term, vote: (vote != 0).then_some(vote), commit },
             batch,
             chain: u32_at(bytes, 12),
             has_batch: bytes[80] != 0,
@@ -396,7 +396,7 @@ mod tests {
         let header = SegmentHeader {
             name: SegmentName { sequence: 3, first_index: 7 },
             metadata: WalMetadata { cluster_id: 1, member_id: 2 },
-            hard_state: HardState { term: 4, vote: 5, commit: 6 },
+            hard_state: HardState { term: 4, vote: Some(5), commit: 6 },
             batch: 9,
             chain: 0xfeed,
             has_batch: true,
@@ -417,7 +417,7 @@ mod tests {
         let header = |sequence, first_index, term, commit, batch| SegmentHeader {
             name: SegmentName { sequence, first_index },
             metadata: WalMetadata { cluster_id: 1, member_id: 2 },
-            hard_state: HardState { term, vote: 0, commit },
+            hard_state: HardState { term, vote: None, commit },
             batch,
             chain: 0,
             has_batch: true,

@@ -92,7 +92,7 @@ fn segment(entries: &[Entry]) -> Vec<u8> {
     for entry in entries {
         writes.push(WalBatch { entries: vec![entry.clone()], ..WalBatch::default() });
     }
-    writes[5].hard_state = Some(HardState { term: 2, vote: metadata.member_id, commit: 6 });
+    writes[5].hard_state = Some(HardState { term: 2, vote: Some(metadata.member_id), commit: 6 });
     for batch in writes.chunks(6) {
         block_on(wal.append(batch)).unwrap();
     }
