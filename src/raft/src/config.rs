@@ -1,5 +1,7 @@
 //! What the driver supplies at startup: the configuration, and the state recovered from disk.
 
+use std::collections::BTreeSet;
+
 use crate::message::{ConfState, Entry, HardState, Index, Loss, NodeId, Term};
 
 /// A member's configuration. Ticks are the driver's unit of time.
@@ -27,6 +29,10 @@ pub struct Config {
     /// Makes a leader step down if it has not heard from a quorum within an election timeout, and
     /// makes members with an active leader ignore other candidates.
     pub check_quorum: bool,
+    /// Whether this member created its group alone, and no operator has since replaced the group's
+    /// history with its own. A vote request from a member that its log has never listed then halts
+    /// it with [`Violation::UnknownLeader`](crate::Violation::UnknownLeader).
+    pub is_sole_founder: bool,
     /// Seeds election timeouts and recovery nonces. Use a new value for every member and on every
     /// restart: a repeated nonce lets a delayed response from an earlier recovery be accepted as
     /// current.
@@ -53,6 +59,7 @@ impl Config {
             pre_vote: true,
             initial_tick_advance: false,
             check_quorum: true,
+            is_sole_founder: false,
             seed,
             max_uncommitted_bytes: 64 << 20,
             max_ready_bytes: 1 << 20,
@@ -75,6 +82,8 @@ pub struct Recovered {
     pub loss: Loss,
     /// The configuration as of `applied`.
     pub conf_state: ConfState,
+    /// The members that have been removed, as of `applied`.
+    pub removed: BTreeSet<NodeId>,
     /// The log begins after this index; 0 for a complete log.
     pub snapshot_index: Index,
     /// The term at `snapshot_index`.

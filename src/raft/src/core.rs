@@ -1,6 +1,6 @@
 //! `RaftCore`, the driver's interface to one member of a Raft group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -58,15 +58,7 @@ impl RaftCore {
 
     /// Whether this member is the only voter, and its log has no entry that could change that.
     pub fn is_only_voter(&self) -> bool {
-        self.state.is_alone() && !self.state.log.has_conf_change()
-    }
-
-    /// Halts a member that believes it is the only voter, although `leader` leads the same cluster.
-    /// The driver must first check that `leader` was not removed: the core forgets removed members.
-    pub fn report_unknown_leader(&mut self, leader: NodeId) {
-        if !matches!(self.role, Role::Halted) {
-            self.transition(Transition::Halt(Violation::UnknownLeader { leader }));
-        }
+        self.state.is_only_voter()
     }
 
     /// Proposes a batch of entries. A leader appends them; a follower forwards them to the leader.
@@ -112,7 +104,9 @@ impl RaftCore {
     /// Applies a membership change and returns the new configuration. The driver calls this for
     /// each valid ConfChange entry, before calling `applied` with the entry's index.
     pub fn apply_conf_change(&mut self, change: &ConfChange) -> ConfState {
-        self.state.conf = self.state.conf.with_change(change);
+        let conf = self.state.conf.with_change(change);
+        self.state.removed.extend(self.state.conf.members().filter(|id| !conf.contains(*id)));
+        self.state.conf = conf;
 
         // A member that restarted without knowing that the new configuration is committed would
         // request votes from the old voters, which may no longer exist.
@@ -333,13 +327,15 @@ impl RaftCore {
     /// Reports that the driver has replaced the state machine with a durable snapshot at `index`.
     /// The next write updates the on-disk log to match.
     ///
-    /// `term` is that of the entry at `index`. `sender_term` is the sender's current term, read
-    /// after it took the snapshot. Releases up to 1.0.0-rc.1 do not send it.
+    /// `term`, `conf_state` and the `removed` members are as of `index`. `sender_term` is the
+    /// sender's current term, read after it took the snapshot. Releases up to 1.0.0-rc.1 do not
+    /// send it.
     pub fn install_snapshot(
         &mut self,
         index: Index,
         term: Term,
         conf_state: ConfState,
+        removed: BTreeSet<NodeId>,
         sender_term: Option<Term>,
     ) {
         if self.state.log.conflicts_with_committed(index, term) {
@@ -364,6 +360,7 @@ impl RaftCore {
         state.log.install(index, term);
         state.is_installing = false;
         state.conf = conf_state;
+        state.removed = removed;
         state.finish_recovery();
         if let Role::Follower(follower) = &self.role {
             follower.snapshot_installed(state);
@@ -417,6 +414,11 @@ impl RaftCore {
     /// The configuration as of the last applied change.
     pub fn conf_state(&self) -> &ConfState {
         &self.state.conf
+    }
+
+    /// The members that applied changes have removed.
+    pub fn removed(&self) -> &BTreeSet<NodeId> {
+        &self.state.removed
     }
 
     /// The last entry that is known to be committed.
@@ -577,6 +579,7 @@ mod tests {
             pre_vote: false,
             initial_tick_advance: false,
             check_quorum: false,
+            is_sole_founder: false,
             seed: 1,
             max_uncommitted_bytes: 100,
             max_ready_bytes: 50,
@@ -592,7 +595,13 @@ mod tests {
         assert_eq!((core.term(), core.role()), (1, RoleKind::Candidate));
         assert!(core.prepare_install(9));
 
-        core.install_snapshot(9, 3, core.conf_state().clone(), /* sender_term */ None);
+        core.install_snapshot(
+            9,
+            3,
+            core.conf_state().clone(),
+            [].into(),
+            /* sender_term */ None,
+        );
 
         // A vote for the first term arrives late and must not make this member a leader.
         let payload = Payload::VoteResponse { granted: true };
@@ -615,7 +624,13 @@ mod tests {
         core.step(Message { from: 2, to: 1, term: 1, payload });
         assert!(core.is_leader());
 
-        core.install_snapshot(9, 1, core.conf_state().clone(), /* sender_term */ Some(1));
+        core.install_snapshot(
+            9,
+            1,
+            core.conf_state().clone(),
+            [].into(),
+            /* sender_term */ Some(1),
+        );
         assert_eq!(core.role(), RoleKind::Follower);
     }
 

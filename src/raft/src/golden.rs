@@ -25,7 +25,8 @@ enum Command {
         joiners: u64,
         #[arg(key)]
         uncommitted: Option<usize>,
-        /// Any of `pre_vote`, `check_quorum`, `initial_advance` and `one_entry_per_append`.
+        /// Any of `pre_vote`, `check_quorum`, `initial_advance`, `sole_founder` and
+        /// `one_entry_per_append`.
         #[arg(optional)]
         flags: Vec<String>,
     },
@@ -193,6 +194,7 @@ impl Group {
             pre_vote: flag("pre_vote"),
             initial_tick_advance: flag("initial_advance"),
             check_quorum: flag("check_quorum"),
+            is_sole_founder: flag("sole_founder") && id == 1,
             seed: 7,
             max_uncommitted_bytes: self.uncommitted.unwrap_or(1 << 20),
             max_ready_bytes: 1 << 20,
@@ -273,10 +275,11 @@ impl Group {
         let index = sender.applied_index();
         let term = sender.term_at(index).expect("the last applied entry keeps its term");
         let conf = sender.conf_state().clone();
+        let removed = sender.removed().clone();
         let sender_term = Some(sender.term());
 
         assert!(self.core(id).prepare_install(index), "nothing to install");
-        self.call(id, |core| core.install_snapshot(index, term, conf, sender_term));
+        self.call(id, |core| core.install_snapshot(index, term, conf, removed, sender_term));
     }
 
     fn send(&mut self, message: Message, verb: &str) {
@@ -491,7 +494,9 @@ impl goldenscript::Runner for Group {
             Command::Install(id, index, term) => {
                 let conf = self.node(1).durable.conf_state.clone();
                 assert!(self.core(id).prepare_install(index), "nothing to install");
-                self.call(id, |core| core.install_snapshot(index, term, conf, Some(term)));
+                self.call(id, |core| {
+                    core.install_snapshot(index, term, conf, [].into(), Some(term))
+                });
             }
             Command::Timeout(id, member, ms) => {
                 self.call(id, |core| core.report_election_timeout(member, ms))

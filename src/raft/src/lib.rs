@@ -72,6 +72,7 @@ mod random;
 mod ready;
 mod recovery;
 mod role;
+mod sole_voter;
 mod state;
 mod step;
 mod violation;

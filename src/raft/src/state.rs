@@ -1,6 +1,6 @@
 //! The state that a member keeps in every role, and the operations that maintain its invariants.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::config::{Config, Recovered};
 use crate::election_timer::ElectionTimer;
@@ -28,6 +28,8 @@ pub(crate) struct State {
     pub(crate) log: Log,
     /// The voters and learners, as of the last applied membership change.
     pub(crate) conf: ConfState,
+    /// The members that applied changes have removed.
+    pub(crate) removed: BTreeSet<NodeId>,
     /// Whether the driver is replacing the state machine, so that no entry may be applied.
     pub(crate) is_installing: bool,
     pub(crate) recovery: Recovery,
@@ -92,6 +94,7 @@ impl State {
             durable_vote: (hard.term, hard.vote),
             log,
             conf: recovered.conf_state,
+            removed: recovered.removed,
             is_installing: false,
             recovery,
             ticks: 0,

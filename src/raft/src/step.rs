@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use crate::core::RaftCore;
 use crate::message::{Entry, EntryId, Message, NodeId, Payload, RejectHint, Term};
-use crate::role::Role;
+use crate::role::{Role, Transition};
 use crate::violation::Violation;
 use crate::voting::{PreVoteOutcome, PreVoteRequest, Voter};
 
@@ -23,6 +23,15 @@ impl RaftCore {
         }
         if matches!(self.role, Role::Halted) {
             return self.step_halted(&message);
+        }
+
+        if self.state.reveals_forgotten_voters(&message) {
+            let violation = Violation::UnknownLeader { leader: message.from };
+            self.transition(Transition::Halt(violation));
+            return self.step_halted(&message);
+        }
+        if self.state.is_foreign_vote_request(&message) {
+            return;
         }
 
         if !self.compare_terms(&message) {

@@ -79,8 +79,7 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
     let shared = ServiceHandles::new(&handles);
 
     handles.add_peers(&remotes);
-    let core =
-        RaftCore::new(config.core_config(handles.context.settings.member_id, env.seed), core);
+    let core = RaftCore::new(config.core_config(&handles.context.settings, env.seed), core);
     let (services, peer_service) = handles.services(&shared);
 
     // The queues between the tasks.
@@ -207,8 +206,9 @@ impl ServerConfig {
         }
     }
 
-    /// The Raft configuration of the member `id`.
-    fn core_config(&self, id: u64, seed: u64) -> Config {
+    /// The Raft configuration of this member.
+    fn core_config(&self, settings: &Settings, seed: u64) -> Config {
+        let id = settings.member_id;
         Config {
             id,
             election_ticks: election_ticks(self.election_ms, self.heartbeat_ms),
@@ -219,6 +219,7 @@ impl ServerConfig {
             pre_vote: self.flags.pre_vote,
             initial_tick_advance: self.flags.initial_election_tick_advance,
             check_quorum: true,
+            is_sole_founder: settings.is_sole_founder,
             seed: seed ^ id,
             max_uncommitted_bytes: UNCOMMITTED_BYTES.get(),
             max_ready_bytes: self.limits.memory().queue_bytes().min(READY_BYTES.get()),

@@ -1,8 +1,10 @@
 //! A member's simulated disk, consisting of durable data and pending writes.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
-use detcd_raft::{ConfState, Entry, HardState, Index, Loss, Message, Recovered, Term, Write};
+use detcd_raft::{
+    ConfState, Entry, HardState, Index, Loss, Message, NodeId, Recovered, Term, Write,
+};
 
 use sim_machine::random::SimRng;
 
@@ -12,6 +14,7 @@ pub(crate) struct Manifest {
     pub(crate) index: Index,
     pub(crate) term: Term,
     pub(crate) conf: ConfState,
+    pub(crate) removed: BTreeSet<NodeId>,
 }
 
 /// The data that survives a crash. `entries` begin at index `base + 1`, and have no gaps.
@@ -66,7 +69,7 @@ impl Image {
     /// checkpoint's last entry, the checkpoint's index and term are given as the start of the log,
     /// and `RaftCore` decides which entries to keep.
     pub(crate) fn recover(&self) -> Recovered {
-        let Manifest { index, term, ref conf } = self.manifest;
+        let Manifest { index, term, ref conf, ref removed } = self.manifest;
         let is_consistent = self.base <= index && self.term(index) == Some(term);
         let (snapshot_index, snapshot_term) =
             if is_consistent { (self.base, self.base_term) } else { (index, term) };
@@ -74,6 +77,7 @@ impl Image {
             hard_state: self.hard_state,
             loss: self.loss,
             conf_state: conf.clone(),
+            removed: removed.clone(),
             snapshot_index,
             snapshot_term,
             entries: self.entries.clone(),

@@ -134,6 +134,7 @@ impl Member {
             if entry.kind == EntryKind::ConfChange {
                 let change = decode(&entry.data).unwrap();
                 self.machine.conf = core.apply_conf_change(&change);
+                self.machine.removed = core.removed().clone();
                 changes += 1;
             }
         }
@@ -182,9 +183,9 @@ impl Member {
         let core = self.core.as_mut().expect("checked above");
 
         let PendingInstall { state, sender_term, .. } = self.install.take().expect("checked above");
-        let Manifest { index, term, ref conf } = state;
+        let Manifest { index, term, ref conf, ref removed } = state;
         self.disk.put_manifest(state.clone());
-        core.install_snapshot(index, term, conf.clone(), Some(sender_term));
+        core.install_snapshot(index, term, conf.clone(), removed.clone(), Some(sender_term));
         self.dispatched = index;
         self.last_written = core.last_index();
         self.machine = state;

@@ -171,7 +171,13 @@ impl Group {
             let config = group.generate_config(id);
             let mut member = Member::new(config);
             if conf.contains(id) {
-                member.bootstrap(Manifest { index: BOOTSTRAP_INDEX, term: 1, conf: conf.clone() });
+                let conf = conf.clone();
+                member.bootstrap(Manifest {
+                    index: BOOTSTRAP_INDEX,
+                    term: 1,
+                    conf,
+                    removed: [].into(),
+                });
             }
             group.members.insert(id, member);
         }
@@ -190,6 +196,7 @@ impl Group {
             pre_vote: self.profile.pre_vote,
             initial_tick_advance: self.rng.chance(500),
             check_quorum: self.profile.check_quorum,
+            is_sole_founder: self.profile.initial_members == 1 && id == 1,
             seed: self.rng.next(),
             max_uncommitted_bytes: UNCOMMITTED_BYTES_MAX,
             max_ready_bytes: *self.rng.pick(&[1, 100, 10_000]),

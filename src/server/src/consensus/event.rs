@@ -7,6 +7,7 @@ use detcd_state::apply::{Position, StateMachine};
 use detcd_state::auth::Identity;
 use detcd_storage::data_file::DataFileMeta;
 use futures::future::BoxFuture;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use tokio::sync::oneshot;
 
@@ -123,6 +124,7 @@ pub(crate) struct Replacement {
 pub(crate) struct Installed {
     pub(crate) applied: Position,
     pub(crate) conf_state: ConfState,
+    pub(crate) removed: BTreeSet<NodeId>,
     pub(crate) members: Vec<raftpb::Member>,
     pub(crate) sender_term: Option<Term>,
     pub(crate) done: oneshot::Sender<()>,

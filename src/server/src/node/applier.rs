@@ -239,6 +239,7 @@ impl Applier {
         let applied = new.applied();
         let members = new.members.iter().cloned().collect();
         let conf_state = new.conf_state();
+        let removed = new.members.removed().collect();
         let compacted = new.store.compact_revision();
         debug_assert!(!new.is_lost(), "the snapshot at {applied:?} has no state");
 
@@ -289,7 +290,7 @@ impl Applier {
         self.sweep_progress.wake();
         self.watchers.wake();
         self.publish_applied(applied.index, 0);
-        Installed { applied, conf_state, members, sender_term, done }
+        Installed { applied, conf_state, removed, members, sender_term, done }
     }
 
     /// Applies entries from `chunk` under the state lock, until the key budget is used up or an

@@ -280,21 +280,16 @@ impl Node {
         }
     }
 
-    /// Passes a peer's message to the core, unless it must be dropped or queued.
+    /// Passes a peer's message to the core, unless a resource limit drops or queues it. The core
+    /// makes every decision that Raft's safety depends on.
     fn receive(&mut self, message: Message) {
         self.handles.context.recorder.message_received(message.from, &message);
 
         if self.is_superseded() {
             return;
         }
-        if self.reveals_forgotten_voters(&message) {
-            self.core.report_unknown_leader(message.from);
-        }
 
         match message.payload {
-            // The local log has never contained another member, so the candidate must have a
-            // different history. Voting for it could make it the leader.
-            Payload::PreVote { .. } | Payload::Vote { .. } if self.was_always_single_member() => {}
             // Entries are dropped while there is no memory for them, which Raft treats as message
             // loss. The member still follows heartbeats, and votes.
             Payload::Append { .. } | Payload::Propose { .. }
@@ -314,31 +309,6 @@ impl Node {
     /// receives no messages, ticks or proposals, so that it has no effect on the cluster.
     fn is_superseded(&self) -> bool {
         self.handles.copy_detector.is_superseded.get()
-    }
-
-    /// Whether the cluster has never had another member, according to the local log.
-    fn was_always_single_member(&self) -> bool {
-        let members = &self.handles.state.read().members;
-        self.core.is_only_voter() && members.iter().count() == 1 && members.removed().count() == 0
-    }
-
-    /// Whether a message proves that the cluster has voters which this member has forgotten. That
-    /// happens if the founding member restarts on an empty disk: it bootstraps a cluster of one
-    /// with the same IDs, while the members that had joined it still run.
-    fn reveals_forgotten_voters(&self, message: &Message) -> bool {
-        match message.payload {
-            Payload::Heartbeat { .. } | Payload::Append { .. } => {
-                self.core.is_only_voter()
-                    && !self.handles.state.read().members.is_removed(message.from)
-            }
-            // After a restore or `--force-new-cluster`, former members may still campaign. Their
-            // vote requests must not halt this member, whose history the operator has declared
-            // authoritative.
-            Payload::PreVote { .. } | Payload::Vote { .. } => {
-                self.handles.context.settings.is_sole_founder && self.was_always_single_member()
-            }
-            _ => false,
-        }
     }
 
     /// Whether to stop accepting entries until a checkpoint frees memory. A member with a full disk
@@ -639,8 +609,8 @@ impl Node {
 
     /// Handles the applier's report that a snapshot has replaced the state.
     fn handle_installed(&mut self, installed: Installed) {
-        let Installed { applied, conf_state, members, sender_term, done } = installed;
-        self.core.install_snapshot(applied.index, applied.term, conf_state, sender_term);
+        let Installed { applied, conf_state, removed, members, sender_term, done } = installed;
+        self.core.install_snapshot(applied.index, applied.term, conf_state, removed, sender_term);
         // The snapshot may include pending requests, which a resend would apply twice.
         self.handles.pending.lock().disable_resends();
         self.outputs.peers.set_all(&members);

@@ -133,6 +133,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     let core = Recovered {
         loss: vote.loss,
         conf_state: manifest.map(|manifest| manifest.conf_state).unwrap_or_default(),
+        removed: state.members.removed().collect(),
         ..raft_log(log, state.applied(), config.checkpoints.keep_entries)
     };
     Ok(Recovery {
