@@ -8,6 +8,8 @@
 //! The scenarios are in `tests/scenarios/src`, and `cargo sim scenario NAME` runs one. See
 //! `docs/tutorials/scenarios.md` for an introduction.
 //!
+//! **This API is unstable.** It exposes the simulator's own types, which may change in any release.
+//!
 //! All times are simulated. This crate is empty unless it is built with `--cfg madsim`.
 
 #![cfg(madsim)]

@@ -7,15 +7,13 @@ use std::{env, fs};
 const LIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tidy/stable.txt");
 
 /// The prefixes of lines that belong to beta features, which are exempt from the stability policy.
-const BETA: [&str; 8] = [
+const BETA: [&str; 6] = [
     "command detcdctl archive",
     "command detcdctl history --archive",
     "command detcdctl history --generation",
     "command detcdctl undo",
     "command detcdutl force-new-cluster",
     "flag statefulset",
-    "plan statefulset",
-    "plan workload.archiver",
 ];
 
 /// Asserts that `names` are exactly the listed names of this kind, apart from beta features.
