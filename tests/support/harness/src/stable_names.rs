@@ -7,10 +7,9 @@ use std::{env, fs};
 const LIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tidy/stable.txt");
 
 /// The prefixes of lines that belong to beta features, which are exempt from the stability policy.
-const BETA: [&str; 6] = [
+const BETA: [&str; 5] = [
     "command detcdctl archive",
-    "command detcdctl history --archive",
-    "command detcdctl history --generation",
+    "command detcdctl history",
     "command detcdctl undo",
     "command detcdutl force-new-cluster",
     "flag statefulset",

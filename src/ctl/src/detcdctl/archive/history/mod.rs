@@ -30,7 +30,7 @@ Examples:
   detcdctl history /config/ --prefix --keys-only --archive /var/backups/archive
   detcdctl history '' --prefix --deletions --archive s3://bucket/prod";
 
-/// Show the change history of keys.
+/// Show the change history of keys (beta).
 #[derive(Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct Flags {
