@@ -6,23 +6,24 @@ use std::{env, fs};
 /// One line per name, such as `flag data-dir`. The first word is the kind of name.
 const LIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tidy/stable.txt");
 
-/// The prefixes of lines that belong to beta features, which are exempt from the stability policy.
-const BETA: [&str; 5] = [
+/// The prefixes of lines that the stability policy exempts: beta features and debugging metrics.
+const UNSTABLE: [&str; 6] = [
     "command detcdctl archive",
     "command detcdctl history",
     "command detcdctl undo",
     "command detcdutl force-new-cluster",
     "flag statefulset",
+    "metric etcd_debugging_",
 ];
 
-/// Asserts that `names` are exactly the listed names of this kind, apart from beta features.
+/// Asserts that `names` are exactly the listed names of this kind, apart from unstable ones.
 ///
 /// `REWRITE=1` adds new names to the list, but never removes any.
 pub fn assert_stable(kind: &str, names: impl IntoIterator<Item = impl AsRef<str>>) {
     let prefix = format!("{kind} ");
     let lines = names.into_iter().map(|name| format!("{prefix}{}", name.as_ref()));
     let current: BTreeSet<String> =
-        lines.filter(|line| !BETA.iter().any(|beta| line.starts_with(beta))).collect();
+        lines.filter(|line| !UNSTABLE.iter().any(|start| line.starts_with(start))).collect();
 
     let text = fs::read_to_string(LIST).expect("the list of stable names should exist");
     let mut listed: BTreeSet<String> = text.lines().map(String::from).collect();
