@@ -1,6 +1,6 @@
 //! Nightly stages, which are slow or need many third-party tools. All must pass for a release.
 //!
-//! Each stage covers one area. `docs/reference/evidence.md` records the last commit it passed on.
+//! Each stage covers one area. `docs/reference/evidence.md` names the version they last passed on.
 
 use crate::runner::{Stage, stage};
 use crate::selection::{external, ignored};
