@@ -9,7 +9,7 @@
 //!
 //! | task | what it does |
 //! |---|---|
-//! | `node/raft_node` | owns the Raft core; its inbox is the complete input of consensus |
+//! | `node/raft_node` | owns the Raft core, and feeds it events from one inbox |
 //! | `node/log_writer` | owns the write-ahead log; makes one batch at a time durable |
 //! | `node/log_remover` | deletes WAL segments that checkpoints have superseded |
 //! | `node/log_scrub` | periodically reads the WAL to detect corruption |

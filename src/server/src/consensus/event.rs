@@ -1,4 +1,4 @@
-//! The consensus task's input events. Replaying a recording of them reproduces an incident.
+//! The consensus task's input events.
 
 use bytes::Bytes;
 use detcd_proto::{Result, raftpb};
