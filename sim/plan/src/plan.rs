@@ -1,8 +1,8 @@
 //! A plan is data: everything that a run depends on. It can be generated from a seed, printed,
 //! edited, replayed and shrunk.
 //!
-//! The seed is only used to generate the plan. Each fault class has its own random stream, so
-//! adding a class does not change the others.
+//! The seed generates the plan, and also drives the run's scheduling, latencies and requests. Each
+//! fault class has its own random stream, so adding a class does not change the others.
 
 use crate::availability::{Degradation, MembershipChange};
 use crate::bounds::{self, MEMBERS_MAX, OutOfRange};

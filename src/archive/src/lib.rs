@@ -26,7 +26,7 @@
 //! | revert keys in a running cluster | [`Undo`] |
 //!
 //! All I/O goes through [`Store`], `detcd-env` and `detcd-client`, so the simulator can run this
-//! code. No task is spawned, and any future may be dropped at any point.
+//! code. Only blocking work is spawned, and any future may be dropped at any point.
 
 mod archive;
 mod archiver;

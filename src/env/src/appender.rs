@@ -1,8 +1,8 @@
 //! Appends to a preallocated file in a way that minimizes the cost of the following fsync.
 //!
-//! - Writes bypass the page cache (`O_DIRECT`), because the WAL is read only at startup. Direct
-//!   writes cover whole blocks, so they rewrite the existing bytes of their first block, as the
-//!   page cache would.
+//! - Writes bypass the page cache (`O_DIRECT`), because only startup and the scrub read the WAL.
+//!   Direct writes cover whole blocks, so they rewrite the existing bytes of their first block, as
+//!   the page cache would.
 //! - A small write also zeroes the blocks after it. The first write to a preallocated block
 //!   requires a metadata update that the fsync must wait for, and zeroing ahead amortizes that
 //!   update over many blocks.

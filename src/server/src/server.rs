@@ -46,8 +46,8 @@
 //! | `scaling` in the daemon | with `--statefulset`: removes members after a scale-down |
 //! | `directories` in the daemon | detects files and directories that were removed or replaced |
 //!
-//! There are also short-lived tasks that write the key for a Lock or Campaign request, free the
-//! memory of a very large change, or push one snapshot.
+//! There are also short-lived tasks, for example to write the key for a Lock or Campaign request,
+//! check a password, free the memory of a very large change, or push one snapshot.
 //!
 //! # Threads
 //!
@@ -97,7 +97,7 @@
 //!
 //! - Open files and sockets: the process limit (`permits`). When it is reached, the WAL and
 //!   checkpoints wait and log a warning.
-//! - Request headers: 64 KiB (`http2`), and a 30-second timeout in HTTP/1 (`settings`).
+//! - Request headers: 64 KiB (`http2`, and `settings` for HTTP/1).
 //! - Bytes that a connection reads before yielding to others: 32 KiB (`http2`).
 //! - Output queued for a socket: about 640 KiB per connection (`http2`), after which the connection
 //!   is no longer read.

@@ -10,9 +10,9 @@
 //! - [`verify()`] and [`walk()`] read the files of a member that is not running.
 //!
 //! Sizes and offsets are in bytes. A [`StorageError`] stops the member unless it is transient
-//! (`is_transient`). Each detcd file starts with a magic number and a version, and later versions
-//! are rejected. Checksums cover every byte. See `docs/internals/storage-format.md` for the
-//! formats.
+//! (`is_transient`). WAL segments, vote files, manifests and data files have a magic number, a
+//! version and checksums, and later versions are rejected. See `docs/internals/storage-format.md`
+//! for the formats.
 
 mod backup;
 pub mod checkpoint;

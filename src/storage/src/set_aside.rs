@@ -1,9 +1,9 @@
 //! Preserves a member's files before a repair.
 //!
 //! A repair trusts the other members. If they are wrong, for example because two of them were
-//! started from old copies, the replaced files may hold the only copy of some writes. Every repair
-//! therefore first saves them to `set-aside/repair-N`, a data directory that all tools can read and
-//! that only an operator removes.
+//! started from old copies, the replaced files may hold the only copy of some writes. A repair of
+//! the state or the WAL therefore first saves them to `set-aside/repair-N`, a data directory that
+//! all tools can read and that only an operator removes.
 //!
 //! Immutable files are saved as hard links, which is instant and initially uses no space.
 

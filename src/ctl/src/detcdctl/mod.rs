@@ -1,5 +1,6 @@
 //! `detcdctl`, the command-line client. It implements every etcdctl command with the same options,
-//! output and exit codes, and adds some of its own.
+//! output and exit codes, apart from the differences in `docs/reference/detcdctl.md`, and adds some
+//! of its own.
 //!
 //! - `commands` holds the etcdctl commands. The larger detcd-specific ones each have a module:
 //!   `backup`, `archive`, `doctor`, `top` and `timeline`.

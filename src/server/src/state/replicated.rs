@@ -1,8 +1,8 @@
 //! The state machine's lock and write capabilities.
 //!
 //! Any task may read the state through a [`State`]. Modifying it requires a [`Writer`], whose type
-//! parameter determines which part may be modified. Only the applier holds the writer for the
-//! replicated part.
+//! parameter determines which part may be modified. Only the applier holds the writer with full
+//! access.
 
 use super::hash_history::HashHistory;
 use super::member_name::describe;

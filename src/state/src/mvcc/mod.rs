@@ -41,7 +41,8 @@
 //! or a backup, `Restore` builds a store from them, `HashCursor` computes etcd's HashKV, and
 //! `Recheck` detects memory corruption. `Totals` maintains the quota usage and the state hash.
 //!
-//! The semantics match etcd 3.5.30 exactly, including revision numbers and HashKV results.
+//! The semantics match etcd's, including revision numbers and HashKV results, apart from the
+//! differences in `docs/reference/compatibility.md`.
 
 mod branch;
 pub(crate) mod change;
