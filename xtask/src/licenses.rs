@@ -20,8 +20,14 @@ The license texts of the Rust crates in detcd, detcdctl, detcdutl and detcd-sim,
 libraries that they bundle. Each text follows the list of crates that use it. Where a crate offers
 a choice of licenses, all of them are included.
 ";
+const LLVM_HEADER: &str = "\
+The static programs include libunwind and the startup code of compiler-rt, which the Rust toolchain
+builds from the LLVM Project (https://llvm.org). Their license is Apache-2.0 WITH LLVM-exception.
+";
+/// The toolchain's copies of the texts that `LLVM_HEADER` names.
+const LLVM_LICENSES: [&str; 2] = ["Apache-2.0.txt", "LLVM-exception.txt"];
 
-/// Replaces `DIR` with the licenses of the crates, the Rust standard library and musl.
+/// Replaces `DIR` with the licenses of the crates, the Rust standard library, LLVM and musl.
 /// `binaries` are the cargo options that select the packages and target of the static binaries.
 pub(crate) fn write(sh: &Shell, binaries: &[&str]) -> Result {
     sh.remove_path(DIR)?;
@@ -29,8 +35,16 @@ pub(crate) fn write(sh: &Shell, binaries: &[&str]) -> Result {
     sh.write_file(dir.join("crates.txt"), crate_licenses(sh, binaries)?)?;
 
     let sysroot = cmd!(sh, "rustc --print sysroot").read()?;
-    let rust = Path::new(&sysroot).join("share/doc/rust/COPYRIGHT-library.html");
-    sh.copy_file(rust, dir.join("rust-std.html"))?;
+    let rust_docs = Path::new(&sysroot).join("share/doc/rust");
+    sh.copy_file(rust_docs.join("COPYRIGHT-library.html"), dir.join("rust-std.html"))?;
+
+    // The standard library's page omits what the musl target links in addition.
+    let mut llvm = vec![LLVM_HEADER.to_string()];
+    for file in LLVM_LICENSES {
+        llvm.push(sh.read_file(rust_docs.join("licenses").join(file))?);
+    }
+    sh.write_file(dir.join("llvm.txt"), llvm.join("\n"))?;
+
     Ok(sh.copy_file(MUSL, dir.join("musl.txt"))?)
 }
 

@@ -54,6 +54,8 @@ pub(crate) fn run(sh: &Shell) -> Result {
     for expected in ["\nrustls ", "(aws-lc/LICENSE)", "(c_src/mimalloc/", "\nmadsim "] {
         assert!(notices.contains(expected), "no license text for {expected}");
     }
+    let llvm = sh.read_file(format!("{name}/licenses/llvm.txt"))?;
+    assert!(llvm.contains("LLVM Exceptions to the Apache 2.0 License"), "no text for libunwind");
     cmd!(sh, "diff -r {name}/licenses {deb}/usr/share/doc/detcd/licenses").run()?;
 
     // The simulator must work without a source tree.
