@@ -5,8 +5,8 @@ use crate::tools::{cargo_deb, require, work};
 use std::path::PathBuf;
 use xshell::{Shell, cmd};
 
-/// 0.7.0.
-const COMMIT: &str = "f13694b7e282e3974edb2233b912d3b0d657ea04";
+/// 1.0.0-rc.1.
+const COMMIT: &str = "1668831bd21cd580d4418882d55acb71f236b8d2";
 
 /// Builds the previous release's binaries without optimization and returns their directory.
 pub(crate) fn build(sh: &Shell) -> Result<PathBuf> {

@@ -5,8 +5,8 @@
 //! must end with the same data. Each member stays down until its peers have compacted the entries
 //! it needs, so both versions send and receive snapshots. `doctor` must detect mixed versions.
 //!
-//! Most keys have a lease, and must still be attached to it afterward. Finally, the previous
-//! release must reject a cluster that uses a newer feature version.
+//! Most keys have a lease, and must still be attached to it afterward. Finally, if this
+//! build has a newer feature version, the previous release must reject a cluster that uses it.
 
 use crate::support::grpc::{block_on, connect};
 use crate::support::workload::clients::Observations;
@@ -38,7 +38,7 @@ const EXPIRING_LEASE: i64 = 3;
 const EXPIRING_TTL_SECS: i64 = 30;
 const EXPIRING_KEYS: usize = 200;
 /// The highest feature version that the previous release supports.
-const OLD_FEATURE_VERSION: u32 = 7;
+const OLD_FEATURE_VERSION: u32 = 8;
 
 pub(crate) fn run() -> Result<()> {
     let old = settings::tool("DETCD_OLD")?;
