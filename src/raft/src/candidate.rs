@@ -175,7 +175,7 @@ impl State {
         // A leader needs a complete log, and must be able to apply it.
         let can_lead = self.recovery.loss() == Loss::None && !self.is_installing;
         // The voter set is stale until all committed membership changes are applied.
-        let knows_voters = !self.log.has_unapplied_conf_change();
+        let knows_voters = !self.log.has_committed_conf_change();
         self.is_voter() && can_lead && knows_voters
     }
 

@@ -30,8 +30,8 @@ pub struct Config {
     /// makes members with an active leader ignore other candidates.
     pub check_quorum: bool,
     /// Whether this member created its group alone, and no operator has since replaced the group's
-    /// history with its own. A vote request from a member that its log has never listed then halts
-    /// it with [`Violation::UnknownLeader`](crate::Violation::UnknownLeader).
+    /// history with its own. As long as its log has never listed another member, a vote request
+    /// then halts it with [`Violation::UnknownLeader`](crate::Violation::UnknownLeader).
     pub is_sole_founder: bool,
     /// Seeds election timeouts and recovery nonces. Use a new value for every member and on every
     /// restart: a repeated nonce lets a delayed response from an earlier recovery be accepted as

@@ -371,7 +371,7 @@ impl Log {
     }
 
     /// Whether the log has a committed but unapplied membership change.
-    pub(crate) fn has_unapplied_conf_change(&self) -> bool {
+    pub(crate) fn has_committed_conf_change(&self) -> bool {
         self.conf_changes.front().is_some_and(|change| *change <= self.commit)
     }
 

@@ -253,3 +253,10 @@ pub enum Payload {
     /// carries only metadata; the driver transfers any snapshot at `index` or later.
     Snapshot { index: Index, term: Term, conf_state: ConfState },
 }
+
+impl Payload {
+    /// Whether the sender claims to lead its term, so that the receiver becomes its follower.
+    pub(crate) fn asserts_leadership(&self) -> bool {
+        matches!(self, Self::Append { .. } | Self::Heartbeat { .. } | Self::Snapshot { .. })
+    }
+}

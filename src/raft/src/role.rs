@@ -4,13 +4,17 @@
 //! return a [`Transition`] to request another role. Only this module changes the role.
 //!
 //! ```text
-//!             election timeout               pre-vote won                election won
-//! Follower -----------------> PreCandidate --------------> Candidate ----------------> Leader
-//!    ^                              |      <--------------     |                          |
-//!    |                              |     election timeout     |                          |
-//!    '------------------------------'--------------------------'--------------------------'
-//!              higher term, another leader, lost election, or lost contact with a quorum
+//!           election timeout                pre-vote won              election won
+//! Follower -----------------> PreCandidate -------------> Candidate --------------> Leader
 //! ```
+//!
+//! - Without pre-vote, and in a leadership transfer, a campaign starts as a `Candidate`.
+//! - A campaign that times out starts over. The new `PreCandidate` can still become the leader if
+//!   late votes complete the old campaign's quorum.
+//! - A higher term or another member's claim to leadership makes any role a `Follower`. `step`
+//!   checks for both before it calls a handler.
+//! - So does a lost election, and a leader's loss of contact with a quorum.
+//! - A fatal [`Violation`] makes any role `Halted`, which is final.
 //!
 //! [`State`]: crate::state::State
 
@@ -32,6 +36,7 @@ pub(crate) enum Role {
 }
 
 /// The role change that a handler requests.
+#[derive(Debug)]
 #[must_use]
 pub(crate) enum Transition {
     Stay,
@@ -46,8 +51,23 @@ pub(crate) enum Transition {
     Halt(Violation),
 }
 
+impl Role {
+    fn allows(&self, transition: &Transition) -> bool {
+        let is_campaigning = matches!(self, Role::PreCandidate(_) | Role::Candidate(_));
+        match transition {
+            Transition::Stay | Transition::Halt(_) => true,
+            Transition::ToFollower => !matches!(self, Role::Halted),
+            Transition::ToPreCandidate | Transition::ToCandidate { .. } => {
+                is_campaigning || matches!(self, Role::Follower(_))
+            }
+            Transition::ToLeader => is_campaigning,
+        }
+    }
+}
+
 impl RaftCore {
     pub(crate) fn transition(&mut self, transition: Transition) {
+        assert!(self.role.allows(&transition), "{transition:?} from {:?}", self.role());
         match transition {
             Transition::Stay => {}
             Transition::ToFollower => self.become_follower(self.term(), None),

@@ -6,6 +6,8 @@
 //!
 //! Only an entry that a sole voter has committed can add a second voter. A leader or candidate that
 //! is missing from its log therefore proves that the log has lost such an entry.
+//!
+//! Removed members are exempt. The driver must stop delivering their messages; see `README.md`.
 
 use crate::message::{Message, Payload};
 use crate::state::State;
@@ -18,15 +20,14 @@ impl State {
 
     /// Whether `message` proves that the cluster has voters which this member has forgotten.
     pub(crate) fn reveals_forgotten_voters(&self, message: &Message) -> bool {
-        match message.payload {
+        if message.payload.asserts_leadership() {
             // A removed leader keeps sending until it has transferred leadership or timed out.
-            Payload::Heartbeat { .. } | Payload::Append { .. } => {
-                self.is_only_voter() && !self.removed.contains(&message.from)
-            }
-            // After a restore or a forced new cluster, former members may still campaign. They must
-            // not halt this member, whose history the operator has declared authoritative.
-            _ => self.config.is_sole_founder && self.is_foreign_vote_request(message),
+            return self.is_only_voter() && !self.removed.contains(&message.from);
         }
+
+        // After a restore, former members may still campaign. They must not halt this member, whose
+        // history the operator has declared authoritative.
+        self.config.is_sole_founder && self.is_foreign_vote_request(message)
     }
 
     /// Whether `message` requests a vote although this log has never had another member. The sender

@@ -34,23 +34,73 @@ impl RaftCore {
             return;
         }
 
-        if !self.compare_terms(&message) {
-            return;
+        if self.compare_terms(&message) {
+            self.dispatch(message);
         }
-        if is_from_leader(&message.payload)
-            && let Err(violation) = self.accept_leader(message.from)
-        {
-            return self.state.report(violation);
-        }
-        self.step_any_role(&message);
+    }
 
+    /// Handles the messages that mean the same in several roles, and passes on the others.
+    fn dispatch(&mut self, message: Message) {
+        let Message { from, term, .. } = message;
+        match message.payload {
+            Payload::Vote { last_index, last_term, .. } => {
+                let last = EntryId { term: last_term, index: last_index };
+                self.state.handle_vote(from, last, self.leader());
+            }
+            Payload::PreVote { last_index, last_term } => {
+                let last = EntryId { term: last_term, index: last_index };
+                self.handle_pre_vote(PreVoteRequest { from, term, last });
+            }
+            Payload::Committed { index, term } if !self.is_leader() => {
+                self.state.commit_if_present(index, term);
+            }
+            Payload::ReadIndex { ctx } if !self.is_leader() => {
+                self.state.respond_to_read(from, ctx, None);
+            }
+            Payload::Halted { last_index } => {
+                if let Role::Leader(leader) = &mut self.role {
+                    leader.follower_halted(from);
+                }
+                self.state.report(Violation::FollowerHalted { follower: from, last_index });
+            }
+            Payload::Recover { nonce, loss } => {
+                if let Role::Leader(leader) = &mut self.role {
+                    leader.handle_recover(&self.state, from, nonce, loss);
+                }
+                self.state.handle_recover(from, nonce, loss);
+            }
+            Payload::RecoverResponse { nonce, loss, last: (index, term), voters } => {
+                let sender = Voter { loss, last: EntryId { term, index } };
+                self.state.handle_recover_response(from, nonce, sender, &voters);
+            }
+            Payload::Append { .. } | Payload::Heartbeat { .. } | Payload::Snapshot { .. } => {
+                match self.accept_leader(from) {
+                    Ok(()) => self.step_role(message),
+                    Err(violation) => self.state.report(violation),
+                }
+            }
+            Payload::PreVoteResponse { .. }
+            | Payload::VoteResponse { .. }
+            | Payload::AppendResponse { .. }
+            | Payload::HeartbeatResponse { .. }
+            | Payload::Committed { .. }
+            | Payload::Propose { .. }
+            | Payload::ReadIndex { .. }
+            | Payload::ReadIndexResponse { .. }
+            | Payload::TimeoutNow
+            | Payload::BeyondLog { .. } => self.step_role(message),
+        }
+    }
+
+    /// Passes a message to the current role, which ignores it if it was meant for an earlier one.
+    fn step_role(&mut self, message: Message) {
         let state = &mut self.state;
         let transition = match &mut self.role {
             Role::Follower(follower) => follower.step(state, message),
             Role::PreCandidate(pre_candidate) => pre_candidate.step(state, message),
             Role::Candidate(candidate) => candidate.step(state, message),
             Role::Leader(leader) => leader.step(state, message),
-            Role::Halted => unreachable!("only a role's handler halts a member"),
+            Role::Halted => unreachable!("`step` dispatches nothing once halted"),
         };
         self.transition(transition);
     }
@@ -82,7 +132,7 @@ impl RaftCore {
             // These carry the term of a planned campaign, which no member has entered yet.
             Payload::PreVote { .. } | Payload::PreVoteResponse { granted: true } => true,
             _ => {
-                self.become_follower(term, is_from_leader(payload).then_some(from));
+                self.become_follower(term, payload.asserts_leadership().then_some(from));
                 true
             }
         }
@@ -126,42 +176,18 @@ impl RaftCore {
         Ok(())
     }
 
-    /// Handles the messages that are not specific to one role.
-    fn step_any_role(&mut self, message: &Message) {
-        let Message { from, term, ref payload, .. } = *message;
+    /// Responds to a pre-vote, and campaigns soon if this member is the better candidate. It does so
+    /// even as a pre-candidate, because the sender may have ignored its last request while the
+    /// sender still had a leader.
+    fn handle_pre_vote(&mut self, request: PreVoteRequest) {
+        let from = request.from;
         let leader = self.leader();
-        let is_leader = self.is_leader();
-        let state = &mut self.state;
+        let outcome = self.state.handle_pre_vote(request, leader);
 
-        match *payload {
-            Payload::Vote { last_index, last_term, .. } => {
-                state.handle_vote(from, EntryId { term: last_term, index: last_index }, leader);
-            }
-            Payload::PreVote { last_index, last_term } => {
-                let last = EntryId { term: last_term, index: last_index };
-                let outcome = state.handle_pre_vote(PreVoteRequest { from, term, last }, leader);
-
-                // The better candidate campaigns soon. It retries even as a pre-candidate, because
-                // the sender may have ignored its last request while the sender still had a leader.
-                let is_waiting = leader.is_none() && !matches!(self.role, Role::Candidate(_));
-                if outcome == PreVoteOutcome::StaleLog && is_waiting {
-                    let delay = state.campaign_delay(from, state.config.heartbeat_ticks);
-                    state.election_timer.expire_within(delay);
-                }
-            }
-            Payload::Committed { index, term } if !is_leader => {
-                state.commit_if_present(index, term);
-            }
-            Payload::ReadIndex { ctx } if !is_leader => state.respond_to_read(from, ctx, None),
-            Payload::Halted { last_index } => {
-                state.report(Violation::FollowerHalted { follower: from, last_index });
-            }
-            Payload::Recover { nonce, loss } => state.handle_recover(from, nonce, loss),
-            Payload::RecoverResponse { nonce, loss, last: (index, term), ref voters } => {
-                let sender = Voter { loss, last: EntryId { term, index } };
-                state.handle_recover_response(from, nonce, sender, voters);
-            }
-            _ => {}
+        let is_waiting = leader.is_none() && !matches!(self.role, Role::Candidate(_));
+        if outcome == PreVoteOutcome::StaleLog && is_waiting {
+            let delay = self.state.campaign_delay(from, self.state.config.heartbeat_ticks);
+            self.state.election_timer.expire_within(delay);
         }
     }
 
@@ -172,11 +198,6 @@ impl RaftCore {
             self.state.send(message.from, Payload::Halted { last_index });
         }
     }
-}
-
-/// Whether a message makes its receiver a follower of the sender.
-fn is_from_leader(payload: &Payload) -> bool {
-    matches!(payload, Payload::Append { .. } | Payload::Heartbeat { .. } | Payload::Snapshot { .. })
 }
 
 /// Whether a message is exempt from Raft's rule that the receiver adopts a higher term and rejects

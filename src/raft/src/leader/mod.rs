@@ -15,7 +15,7 @@ use bytes::Bytes;
 use self::read_index::ReadQueue;
 use self::transfer::Transfer;
 use crate::errors::ProposeRejected;
-use crate::message::{Entry, EntryKind, Index, Loss, Message, NodeId, Payload};
+use crate::message::{Entry, EntryKind, Index, Message, NodeId, Payload};
 use crate::progress::Progress;
 use crate::quorum::{majority, majority_value};
 use crate::role::Transition;
@@ -88,10 +88,6 @@ impl Leader {
                 let _rejected = self.propose(state, entries);
             }
             Payload::ReadIndex { ctx } => self.queue_read(state, from, ctx),
-            Payload::Halted { .. } | Payload::Recover { loss: Loss::Unknown, .. } => {
-                self.follower_halted(from);
-            }
-            Payload::Recover { nonce, loss } => self.handle_recover(state, from, nonce, loss),
             _ => {}
         }
         Transition::Stay

@@ -110,7 +110,10 @@ impl Leader {
 
     /// Handles a `Recover` request from a follower that lost entries. For each new recovery
     /// attempt, the leader resets the follower's progress, so that it sends those entries again.
-    pub(super) fn handle_recover(&mut self, state: &State, from: NodeId, nonce: u64, loss: Loss) {
+    pub(crate) fn handle_recover(&mut self, state: &State, from: NodeId, nonce: u64, loss: Loss) {
+        if loss == Loss::Unknown {
+            return self.follower_halted(from);
+        }
         let Some(progress) = self.progress.get_mut(&from) else { return };
 
         // If the follower has acknowledged more than it knows of, the request is late or comes from
@@ -128,7 +131,7 @@ impl Leader {
     }
 
     /// Records that a follower can no longer take part in Raft, although its process still runs.
-    pub(super) fn follower_halted(&mut self, follower: NodeId) {
+    pub(crate) fn follower_halted(&mut self, follower: NodeId) {
         if let Some(progress) = self.progress.get_mut(&follower) {
             progress.is_halted = true;
         }

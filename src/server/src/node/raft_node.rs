@@ -280,8 +280,7 @@ impl Node {
         }
     }
 
-    /// Passes a peer's message to the core, unless a resource limit drops or queues it. The core
-    /// makes every decision that Raft's safety depends on.
+    /// Passes a peer's message to the core, unless a resource limit drops or queues it.
     fn receive(&mut self, message: Message) {
         self.handles.context.recorder.message_received(message.from, &message);
 
