@@ -21,7 +21,7 @@ use harness::http2::{
     REFUSED_STREAM, RST_STREAM, SETTINGS, authority, data_frames, frame, get_headers, grpc_headers,
     header, preface_with, read_frame_of,
 };
-use harness::{Wait, eventually_async, grpc};
+use harness::{Wait, eventually_async, grpc, metrics};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -185,16 +185,13 @@ async fn metrics_count_both_grpc_and_http_requests() {
     let header = client.put(put).await.unwrap().into_inner().header;
     assert_eq!(header.unwrap().revision, 2);
 
-    let metrics = get("/metrics").await.body;
-    for line in [
-        "etcd_server_has_leader 1",
-        "etcd_debugging_mvcc_current_revision 2",
-        "etcd_server_health_success 1",
-        "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"Put\",\
-         grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"} 1",
-    ] {
-        assert!(metrics.lines().any(|found| found == line), "{line} is missing");
-    }
+    let page = metrics::scrape_async(&member.address).await.unwrap();
+    assert_eq!(page.value("etcd_server_has_leader"), Ok(1.0));
+    assert_eq!(page.value("etcd_debugging_mvcc_current_revision"), Ok(2.0));
+    assert_eq!(page.value("etcd_server_health_success"), Ok(1.0));
+    let puts = "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"Put\",\
+                grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"}";
+    assert_eq!(page.value(puts), Ok(1.0));
 
     member.stop();
 }
@@ -451,7 +448,8 @@ async fn watch_ends_when_its_client_disconnects_mid_body() {
         }
         drop(stream);
         eventually_async(TIMEOUT, "the stream ends", async || {
-            metric(&member.address, "etcd_debugging_mvcc_watch_stream_total").await == 0
+            let streams = "etcd_debugging_mvcc_watch_stream_total";
+            metrics::value_async(&member.address, streams).await.unwrap() == 0.0
         })
         .await;
     }
@@ -525,17 +523,12 @@ async fn watch_counts_as_canceled_when_its_client_disconnects() {
     let create = frame(DATA, 0, 1, b"\0\0\0\0\x05\x0a\x03\x0a\x01k");
     first_data(&mut send_frames(&member.address, &[head, create]).await).await;
 
-    let ended = async {
-        loop {
-            let metrics = send_request(&member.address, "GET", "/metrics").await.body;
-            let mut lines = metrics.lines().filter(|line| line.contains("handled_total{"));
-            if let Some(line) = lines.find(|line| line.ends_with(" 1")) {
-                return line.to_string();
-            }
-        }
-    };
-    let ended = tokio::time::timeout(TIMEOUT, ended).await.expect("watch should end");
-    assert!(ended.contains("\"Canceled\""), "{ended}");
+    let handled = async |selector| metrics::value_async(&member.address, selector).await.unwrap();
+    eventually_async(TIMEOUT, "the watch ends", async || {
+        handled("grpc_server_handled_total").await == 1.0
+    })
+    .await;
+    assert_eq!(handled(r#"grpc_server_handled_total{grpc_code="Canceled"}"#).await, 1.0);
 
     member.stop();
 }
@@ -703,13 +696,6 @@ async fn check_mass_cancellation(member: Member) {
     member.stop();
 }
 
-/// The value of a metric.
-async fn metric(address: &str, name: &str) -> u64 {
-    let page = send_request(address, "GET", "/metrics").await.body;
-    let value = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-    value.expect("metric should exist")
-}
-
 /// Limits with a budget of 2.25 MiB for clients.
 fn small_limits() -> Limits {
     Limits { memory_bytes: 4 << 20, ..Limits::default() }
@@ -752,7 +738,8 @@ async fn excess_streams_are_rejected_and_their_memory_is_released() {
         }
     }
 
-    assert!(metric(&member.address, "detcd_limited_total{action=\"rejected\"}").await >= 4);
+    let rejected = r#"detcd_limited_total{action="rejected"}"#;
+    assert!(metrics::value_async(&member.address, rejected).await.unwrap() >= 4.0);
 
     member.stop();
 }
@@ -783,7 +770,8 @@ async fn single_client_gets_backpressure_instead_of_errors() {
         async move { client.range(all).await.map(|all| all.into_inner().kvs.len()) }
     };
     assert_eq!(futures::future::try_join_all((0..80).map(read)).await.unwrap(), [4; 80]);
-    assert!(metric(&member.address, "detcd_limited_total{action=\"delayed\"}").await > 0);
+    let delayed = r#"detcd_limited_total{action="delayed"}"#;
+    assert!(metrics::value_async(&member.address, delayed).await.unwrap() > 0.0);
 
     drop(client);
     eventually_async(TIMEOUT, "all memory is released", async || {

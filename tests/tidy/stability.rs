@@ -5,6 +5,7 @@ use detcd_config::flags::{FLAGS, RENAMED};
 use detcd_server::METRIC_NAMES;
 use detcd_server::metrics::{CallLabels, Metrics};
 use harness::assert_stable;
+use harness::metrics::MetricsPage;
 use sim_plan::Plan;
 
 /// This is a single test because `REWRITE=1` updates one file.
@@ -29,7 +30,7 @@ fn metric_names() -> Vec<String> {
     metrics.time_calls();
     metrics.create_series(CallLabels { service: "etcdserverpb.KV", method: "Put", kind: "unary" });
 
-    let page = metrics.render();
-    let rendered = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
-    rendered.chain(METRIC_NAMES.iter().copied()).map(String::from).collect()
+    let page = MetricsPage::parse(200, &metrics.render()).unwrap();
+    let rendered = page.types.into_iter().map(|(name, _)| name);
+    rendered.chain(METRIC_NAMES.iter().map(|name| name.to_string())).collect()
 }

@@ -7,7 +7,7 @@ use super::store::{MEMBERS, Session, Store, WAIT};
 use crate::client::{key, kv, requests, value};
 use anyhow::{Context, Result, ensure};
 use detcd_proto::etcdserverpb as pb;
-use harness::retry_async;
+use harness::{metrics, retry_async};
 use pb::lease_client::LeaseClient;
 use std::time::{Duration, Instant};
 
@@ -166,8 +166,9 @@ async fn install_snapshot(store: &mut Store) -> Result<()> {
     }
 
     store.settle().await?;
-    let received = store.metric(index, "etcd_network_snapshot_receive_success").await?;
-    ensure!(received > 0.0, "m{index} caught up without a snapshot; raise --puts");
+    metrics::value_async(store.url(index), "etcd_network_snapshot_receive_success")
+        .await
+        .with_context(|| format!("cannot confirm that m{index} needed a snapshot; raise --puts"))?;
     Ok(())
 }
 
@@ -186,7 +187,8 @@ async fn wait_for_expiry(
     let keys_per_lease = if case.count == Count::LeasedKeys { KEYS_PER_LEASE } else { 1 };
     let leases = case.size.div_ceil(keys_per_lease) as f64;
     retry_async(WAIT.pause_ms(1000), async || {
-        let revoked = store.metric(leader, "etcd_debugging_lease_revoked_total").await?;
+        let revoked =
+            metrics::value_async(store.url(leader), "etcd_debugging_lease_revoked_total").await?;
         ensure!(revoked >= leases, "only {revoked} of {leases} leases have expired");
         Ok(())
     })

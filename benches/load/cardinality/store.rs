@@ -7,7 +7,7 @@ use crate::client::objects::with_timeout;
 use crate::client::{LARGE_QUOTA, connect, kv};
 use anyhow::{Context, Result, bail};
 use detcd_proto::etcdserverpb as pb;
-use harness::{Cluster, Wait, http, retry_async};
+use harness::{Cluster, Wait, retry_async};
 use pb::auth_client::AuthClient;
 use pb::maintenance_client::MaintenanceClient;
 use std::path::Path;
@@ -152,17 +152,6 @@ impl Store {
             previous = term;
             tokio::time::sleep(QUIET_TIME).await;
         }
-    }
-
-    /// The sum of a member's metric over all labels.
-    pub(super) async fn metric(&self, index: usize, name: &str) -> Result<f64> {
-        let page = http::Request::get(self.url(index), "/metrics").send_async().await?.body;
-
-        let mut sum = 0.0;
-        for line in page.lines().filter(|line| line.split([' ', '{']).next() == Some(name)) {
-            sum += line.rsplit(' ').next().unwrap_or_default().parse::<f64>()?;
-        }
-        Ok(sum)
     }
 
     /// The highest term in which a present member serves a linearizable read.

@@ -7,7 +7,7 @@ use crate::client::{LARGE_QUOTA, connect, key, kv, mix};
 use crate::report::millis;
 use anyhow::{Context, Result, bail, ensure};
 use detcd_proto::etcdserverpb as pb;
-use harness::{Cluster, Member, Wait, http, retry_async, usage};
+use harness::{Cluster, Member, Wait, metrics, retry_async, usage};
 use pb::cluster_client::ClusterClient;
 use pb::maintenance_client::MaintenanceClient;
 use std::fs;
@@ -230,14 +230,11 @@ impl Store {
         Ok(())
     }
 
-    /// The value of a metric without labels, on each serving member.
+    /// The value of a metric on each serving member.
     pub(super) fn metric(&self, name: &str) -> Result<Vec<f64>> {
         let mut values = Vec::new();
         for url in self.urls() {
-            let request = http::Request::get(&url, "/metrics");
-            let page = request.send_with_timeout(Duration::from_secs(10))?.body;
-            let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-            values.push(value.with_context(|| format!("{url} has no metric {name}"))?.parse()?);
+            values.push(metrics::value(&url, name).with_context(|| format!("scraping {url}"))?);
         }
         Ok(values)
     }

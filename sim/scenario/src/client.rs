@@ -6,6 +6,7 @@ use crate::time::{DEFAULT_TIMEOUT, timeout};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use metrics_page::MetricsPage;
 use sim_check::history::CLIENT_TIMED_OUT;
 use sim_check::history::calls::{Request, Response, Rpc};
 use sim_cluster::caller::{Caller, Login, Metadata};
@@ -249,15 +250,14 @@ impl Client {
         Ok((response.status().as_u16(), text(response.body())))
     }
 
-    /// The value of a Prometheus metric, summed over all its labels. The error code is `NotFound`
-    /// if the member exports no such series.
-    pub async fn metric(&self, name: &str) -> Result<f64, Error> {
-        let (_, page) = self.http_get("/metrics").await?;
-        let series = page.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
-        let values = series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+    /// The sum of the series that match a Prometheus selector, such as `name` or `name{a="x"}`. The
+    /// error code is `NotFound` only if the scrape succeeds and no series matches.
+    pub async fn metric(&self, selector: &str) -> Result<f64, Error> {
+        let (status, body) = self.http_get("/metrics").await?;
+        let page = MetricsPage::parse(status, &body);
+        let page = page.map_err(|error| Status::internal(error.to_string()))?;
 
-        let sum = values.reduce(|sum, value| sum + value);
-        sum.ok_or_else(|| Status::not_found(format!("no metric is named {name}")).into())
+        page.value(selector).map_err(|error| Status::not_found(error.to_string()).into())
     }
 }
 

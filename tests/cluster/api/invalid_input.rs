@@ -4,9 +4,8 @@
 use crate::binary;
 use crate::support::client::{channel, get_request, host, kv, with_timeout};
 use crate::support::client::{op, put, put_request, status, wait_writable};
-use crate::support::metrics::metric;
 use detcd_proto::etcdserverpb as pb;
-use harness::{Cluster, Member, eventually_async, http2};
+use harness::{Cluster, Member, eventually_async, http2, metrics};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -87,12 +86,12 @@ async fn peer_from_another_cluster_is_rejected() {
     .await;
 
     // Our member never connects to that cluster, so only the rejection can raise its alert.
-    assert_eq!(metric(&foreign.members[0].client_url, "detcd_foreign_members").await, 1.0);
+    let theirs = foreign.endpoints().remove(0);
+    assert_eq!(metrics::value_async(&theirs, "detcd_foreign_members").await.unwrap(), 1.0);
 
     put(&url, "key", "again").await.unwrap();
     assert_eq!(status(&url).await.unwrap().raft_term, term, "term should not change");
 
-    let theirs = foreign.endpoints().remove(0);
     if let Ok(status) = status(&theirs).await {
         assert_eq!(status.leader, 0, "the other cluster should have no leader");
     }

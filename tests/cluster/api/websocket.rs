@@ -5,7 +5,7 @@ use crate::support::client::{channel, put};
 use base64::prelude::*;
 use detcd_proto::etcdserverpb as pb;
 use futures::{SinkExt, StreamExt};
-use harness::{Cluster, eventually_async, http};
+use harness::{Cluster, eventually_async, http, metrics};
 use pb::lease_client::LeaseClient;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -104,9 +104,9 @@ async fn may_watch(url: &str, headers: Headers<'_>) -> bool {
 }
 
 async fn wait_for_watchers(url: &str, count: usize) {
-    let line = format!("\netcd_debugging_mvcc_watcher_total {count}\n");
-    eventually_async(TIMEOUT, &format!("metrics contain {line}"), async || {
-        http::get_async(url, "/metrics").await.body.contains(&line)
+    eventually_async(TIMEOUT, &format!("there are {count} watchers"), async || {
+        let watchers = metrics::value_async(url, "etcd_debugging_mvcc_watcher_total").await;
+        watchers.unwrap() == count as f64
     })
     .await;
 }

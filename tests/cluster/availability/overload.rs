@@ -4,7 +4,7 @@ use crate::binary;
 use crate::support::client::{RPC_TIMEOUT, channel, kv};
 use crate::support::client::{leader, put_request, wait_writable, written_keys};
 use detcd_proto::etcdserverpb::kv_client::KvClient;
-use harness::{Cluster, http, usage};
+use harness::{Cluster, metrics, usage};
 use std::time::{Duration, Instant};
 use tonic::Status;
 
@@ -20,14 +20,6 @@ fn signal(pids: &[u32], name: &str) {
     for pid in pids {
         harness::signal(*pid, name);
     }
-}
-
-/// Returns the number of pending proposals.
-fn pending_proposals(url: &str) -> usize {
-    let metrics = http::get(url, "/metrics").body;
-    let mut lines = metrics.lines();
-    let found = lines.find_map(|line| line.strip_prefix("etcd_server_proposals_pending "));
-    found.and_then(|number| number.parse().ok()).expect("metric should exist")
 }
 
 #[tokio::test]
@@ -57,8 +49,9 @@ async fn thousands_of_puts_wait_for_a_quorum_and_are_served() {
         }));
     }
 
+    let pending = || metrics::value(&urls[leader_index], "etcd_server_proposals_pending").unwrap();
     let begin = Instant::now();
-    while pending_proposals(&urls[leader_index]) < CLIENTS && begin.elapsed() < PAUSE_MAX {
+    while pending() < CLIENTS as f64 && begin.elapsed() < PAUSE_MAX {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     signal(&others, "-CONT");

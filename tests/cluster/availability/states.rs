@@ -8,7 +8,7 @@ use crate::support::members::{add_member, start_three_members, wait_for_state};
 use crate::support::timeouts::TIMEOUT;
 use detcd_proto::etcdserverpb as pb;
 use futures::StreamExt;
-use harness::{Cluster, faults, http, scratch_dir};
+use harness::{Cluster, faults, http, metrics, scratch_dir};
 use pb::watch_client::WatchClient;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -54,9 +54,9 @@ async fn member_started_without_quorum_rejects_clients_and_reports_why() {
             assert!(!text.contains("data_corruption failed"), "{text}");
         }
 
-        let metrics = http::get_async(url, "/metrics").await.body;
-        assert!(metrics.contains(&format!("detcd_member_state{{state=\"{name}\"}} 1")));
-        assert!(metrics.contains("\ndetcd_quarantined 0"));
+        let page = metrics::scrape_async(url).await.unwrap();
+        assert_eq!(page.value(&format!("detcd_member_state{{state=\"{name}\"}}")), Ok(1.0));
+        assert_eq!(page.value("detcd_quarantined"), Ok(0.0));
     }
 
     cluster.spawn(1).unwrap();

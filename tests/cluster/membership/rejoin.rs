@@ -2,10 +2,9 @@
 
 use crate::support::client::put;
 use crate::support::members::{move_leader, start_three_members};
-use crate::support::metrics::{metric_value, metrics_page};
 use crate::support::timeouts::LONG_TIMEOUT;
 use crate::support::tools::{ctl, rejoin};
-use harness::{Cluster, Run, Wait, detcdctl, eventually};
+use harness::{Cluster, Run, Wait, detcdctl, eventually, metrics};
 use std::path::Path;
 use std::process::Command;
 
@@ -46,7 +45,7 @@ async fn unsafe_rejoin_changes_nothing() {
 
     // An empty directory does not say which member it replaces. Wait until m2 counts as down.
     for url in &urls[..2] {
-        let has_noticed = || metric_value(&metrics_page(url), "etcd_network_active_peers") < 2.0;
+        let has_noticed = || metrics::value(url, "etcd_network_active_peers").unwrap() < 2.0;
         eventually(Wait::up_to(LONG_TIMEOUT), "the peer is inactive", has_noticed);
     }
     let empty = dir.with_extension("empty");

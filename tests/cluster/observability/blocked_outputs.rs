@@ -3,12 +3,11 @@
 
 use super::script::{TIMEOUT, WAIT, prepare_script, start_script};
 use crate::support::client::{put, wait_writable};
-use crate::support::metrics::metric_value;
 use harness::http2::{
     END_HEADERS, END_STREAM, HEADERS, ZERO_WINDOW, authority, frame, get_headers, preface_with,
     read_frame_of,
 };
-use harness::{Cluster, eventually, faults, http};
+use harness::{Cluster, eventually, faults, http, metrics};
 use std::io::Write;
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::ExitStatusExt;
@@ -79,7 +78,7 @@ async fn log_lines_lost_to_a_full_disk_are_counted() {
     let (mut cluster, _) = prepare_script(r#"exec "$@" --audit-log=/dev/full 2>/dev/full"#);
     let url = start_script(&mut cluster).await;
     for name in ["detcd_log_lost_lines_total", "detcd_audit_lost_lines_total"] {
-        eventually(WAIT, name, || metric_value(&http::get(&url, "/metrics").body, name) > 0.0);
+        eventually(WAIT, name, || metrics::value(&url, name).unwrap() > 0.0);
     }
     assert_serves_and_stops(&mut cluster, &url).await;
 }
@@ -143,7 +142,7 @@ async fn unread_metrics_responses_share_one_body() {
     // The health check counter increases in every freshly rendered body.
     let checks = || {
         http::get(&url, "/health");
-        metric_value(&http::get(&url, "/metrics").body, "etcd_server_health_success")
+        metrics::value(&url, "etcd_server_health_success").unwrap()
     };
     assert!(checks() < checks(), "metrics should be fresh when no responses are pending");
 

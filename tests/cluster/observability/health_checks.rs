@@ -2,9 +2,8 @@
 
 use super::script::WAIT;
 use crate::support::members::{move_leader, start_three_members};
-use crate::support::metrics::{metric_value, metrics_page};
-use harness::eventually;
 use harness::http2::{END_HEADERS, END_STREAM, HEADERS, frame, get_headers, preface_with};
+use harness::{eventually, http, metrics};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -14,7 +13,10 @@ use tokio::net::TcpStream;
 async fn abandoned_checks_count_as_failed() {
     let (mut cluster, urls) = start_three_members(&[]).await;
     move_leader(&urls, 0).await;
-    let count = |name| metric_value(&metrics_page(&urls[0]), name);
+
+    // The counter of checks has no series until the first check.
+    http::get(&urls[0], "/readyz");
+    let count = |name| metrics::value(&urls[0], name).unwrap();
     let failures = count("etcd_server_health_failures");
     let checks = count("etcd_server_healthchecks_total");
 

@@ -6,11 +6,11 @@
 use super::script::{TIMEOUT, WAIT};
 use crate::binary;
 use crate::support::client::{channel, get_request, leader, op, put, put_request, with_timeout};
-use crate::support::metrics::{metric_value, metrics_page};
 use anyhow::ensure;
 use detcd_proto::etcdserverpb as pb;
 use futures::stream::{StreamExt, iter, pending};
-use harness::{Cluster, Wait, eventually, http, retry_async};
+use harness::metrics::{MetricsPage, Sample};
+use harness::{Cluster, Wait, eventually, http, metrics, retry_async};
 use pb::request_op::Request;
 use pb::watch_request::RequestUnion;
 use std::collections::{BTreeMap, BTreeSet};
@@ -149,34 +149,22 @@ async fn workload(url: &str) {
     tokio::spawn(async move { while events.message().await.is_ok_and(|next| next.is_some()) {} });
 }
 
-/// Parses a metrics page into samples, keyed by name and labels.
-fn samples(page: &str) -> BTreeMap<&str, f64> {
-    let lines =
-        page.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '));
-    lines.filter_map(|(name, value)| Some((name, value.parse().ok()?))).collect()
-}
-
 /// A line for each metric, with its type, the names of its labels, and its buckets.
-fn shapes(page: &str) -> Vec<String> {
-    let samples = samples(page);
-    let types = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
-    types.map(|(name, kind)| shape(&samples, name, kind)).collect()
+fn shapes(page: &MetricsPage) -> Vec<String> {
+    page.types.iter().map(|(name, kind)| shape(page, name, kind)).collect()
 }
 
 /// The line of [`shapes`] for one metric.
-fn shape(samples: &BTreeMap<&str, f64>, name: &str, kind: &str) -> String {
-    let start = if kind == "histogram" { format!("{name}_bucket{{") } else { format!("{name}{{") };
-    let labels = samples.keys().filter_map(|series| series.strip_prefix(&start));
-    let pairs = labels.flat_map(|all| all.split(',')).filter_map(|pair| pair.split_once('='));
+fn shape(page: &MetricsPage, name: &str, kind: &str) -> String {
+    let series = if kind == "histogram" { format!("{name}_bucket") } else { name.to_string() };
+    let samples = page.samples.iter().filter(|sample| sample.name() == series);
 
     let mut names = BTreeSet::new();
     let mut bounds = Vec::new();
-    for (label, text) in pairs {
+    for (label, text) in samples.flat_map(|sample| sample.labels()) {
         names.insert(label);
-        if label == "le"
-            && let Ok(bound) = text.trim_matches(['"', '}']).parse::<f64>()
-        {
-            bounds.push(bound);
+        if label == "le" {
+            bounds.push(text.parse::<f64>().unwrap());
         }
     }
     bounds.sort_by(f64::total_cmp);
@@ -198,15 +186,16 @@ fn is_compared(series: &str) -> bool {
 
 /// The number of entries that a member has `committed` or `applied`.
 fn proposals(url: &str, kind: &str) -> f64 {
-    metric_value(&metrics_page(url), &format!("etcd_server_proposals_{kind}"))
+    metrics::value(url, &format!("etcd_server_proposals_{kind}_total")).unwrap()
 }
 
 /// A line for each series that has changed, with the difference.
-fn changes(before: &str, after: &str, role: &str) -> Vec<String> {
-    let before = samples(before);
+fn changes(before: &MetricsPage, after: &MetricsPage, role: &str) -> Vec<String> {
+    let before = BTreeMap::from_iter(before.samples.iter().map(|old| (&old.series, old.value)));
 
     let mut lines = Vec::new();
-    for (series, value) in samples(after) {
+    for Sample { series, value } in &after.samples {
+        // A labeled counter has no series until its first increment.
         let change = value - before.get(series).unwrap_or(&0.0);
         if change != 0.0 && is_compared(series) {
             lines.push(format!("{series} {role} {change:+}"));
@@ -226,7 +215,8 @@ async fn metrics_match_etcd_for_the_same_workload() {
 
     for url in &urls {
         eventually(WAIT, "the cluster version is set", || {
-            metrics_page(url).contains("cluster_version=\"3.7\"} 1")
+            metrics::scrape(url).unwrap().value(r#"etcd_cluster_version{cluster_version="3.7"}"#)
+                == Ok(1.0)
         });
     }
 
@@ -240,13 +230,13 @@ async fn metrics_match_etcd_for_the_same_workload() {
         })
     });
 
-    let before = members.map(|(_, url)| metrics_page(url));
+    let before = members.map(|(_, url)| metrics::scrape(url).unwrap());
     workload(&urls[leader_index]).await;
 
     let lines = || {
         let mut lines = BTreeSet::new();
         for ((role, url), before) in members.iter().zip(&before) {
-            let after = metrics_page(url);
+            let after = metrics::scrape(url).unwrap();
             lines.extend(shapes(&after).into_iter().chain(changes(before, &after, role)));
         }
         lines.retain(|line| !MISSING.iter().any(|start| line.starts_with(start)));

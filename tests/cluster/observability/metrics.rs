@@ -3,12 +3,11 @@
 use crate::binary;
 use crate::support::client::{channel, get_request, kv, with_timeout};
 use crate::support::client::{leader, op, put, put_request, wait_writable};
-use crate::support::metrics::metrics_page;
 use anyhow::ensure;
 use detcd_proto::etcdserverpb as pb;
 use detcd_server::METRIC_NAMES;
 use futures::{StreamExt, stream};
-use harness::{Cluster, Wait, http, retry_async};
+use harness::{Cluster, Wait, http, metrics, retry_async};
 use pb::alarm_request::AlarmAction;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
@@ -84,14 +83,12 @@ const NOT_EXERCISED: [&str; 56] = [
 ];
 
 /// Returns the metrics that have a nonzero sample. Histograms are judged by their count.
-fn nonzero_metrics(text: &str) -> BTreeSet<String> {
+fn nonzero_metrics(url: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    for line in text.lines().filter(|line| !line.starts_with('#')) {
-        let Some((name, value)) = line.rsplit_once(' ') else { continue };
-        let name = name.split('{').next().unwrap();
-        if value.parse::<f64>().is_ok_and(|value| value != 0.0) {
-            found.insert(name.to_string());
-            found.extend(name.strip_suffix("_count").map(str::to_string));
+    for sample in metrics::scrape(url).unwrap().samples {
+        if sample.value != 0.0 {
+            found.insert(sample.name().to_string());
+            found.extend(sample.name().strip_suffix("_count").map(str::to_string));
         }
     }
     found
@@ -178,7 +175,7 @@ async fn every_declared_metric_is_updated_unless_exempt() {
 
     // The other members lose their leader, and have a peer that they can't reach.
     let leader_index = leader(&urls, TIMEOUT).await.unwrap();
-    let mut found = nonzero_metrics(&metrics_page(&urls[leader_index]));
+    let mut found = nonzero_metrics(&urls[leader_index]);
     cluster.kill(leader_index).unwrap();
     let survivors: Vec<String> =
         (0..3).filter(|index| *index != leader_index).map(|index| urls[index].clone()).collect();
@@ -186,7 +183,7 @@ async fn every_declared_metric_is_updated_unless_exempt() {
 
     retry_async(Wait::up_to(TIMEOUT).pause_ms(200), async || {
         for url in &survivors {
-            found.extend(nonzero_metrics(&metrics_page(url)));
+            found.extend(nonzero_metrics(url));
         }
 
         let mut missing = METRIC_NAMES.to_vec();

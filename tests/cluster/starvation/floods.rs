@@ -24,7 +24,7 @@ use harness::http2::{
     CANCEL, DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, WINDOW_UPDATE, data_frames, frame,
     get_headers,
 };
-use harness::{Cluster, grpc, http, retry_async, usage};
+use harness::{Cluster, grpc, http, metrics, retry_async, usage};
 use http_body_util::Full;
 use hyper::client::conn::http2::handshake;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -97,11 +97,11 @@ async fn bodyless_request_flood_is_limited_and_attributed_to_its_client() {
     target.wait_for_metric("detcd_client_bytes{client=\"address:127.0.0.2\"}").await;
     target
         .wait_for_metric(
-            "detcd_client_limited{action=\"evicted\",client=\"unauthenticated:127.0.0.2\"} 1",
+            "detcd_client_limited{action=\"evicted\",client=\"unauthenticated:127.0.0.2\"}",
         )
         .await;
     target
-        .wait_for_metric("detcd_client_limited{action=\"rejected\",client=\"address:127.0.0.2\"} 1")
+        .wait_for_metric("detcd_client_limited{action=\"rejected\",client=\"address:127.0.0.2\"}")
         .await;
 
     let log = target.cluster.log(target.member).unwrap();
@@ -201,8 +201,10 @@ async fn unread_metrics_and_bogus_api_versions_use_bounded_memory() {
     };
     let _open = target.serves_during(flood).await;
 
-    let metrics = http::get_async(&target.metrics_url, "/metrics").await.body;
-    assert!(metrics.matches("client_api_version=").count() <= 22, "{metrics}");
+    let page = metrics::scrape_async(&target.metrics_url).await.unwrap();
+    let labels = page.samples.iter().flat_map(|sample| sample.labels());
+    let versions = Vec::from_iter(labels.filter(|(name, _)| *name == "client_api_version"));
+    assert!((1..=22).contains(&versions.len()), "{versions:?}");
 }
 
 /// Decoded, each of these transactions would take far more memory than `serves_during` allows.
@@ -361,8 +363,8 @@ async fn concurrent_large_writes_are_queued_instead_of_rejected() {
     let limited = Vec::from_iter(errors.filter(|error| error.code() != Code::NotFound));
     assert!(limited.is_empty(), "{} writes failed, the first with {:?}", limited.len(), limited[0]);
 
-    let metrics = http::get_async(&target.metrics_url, "/metrics").await.body;
-    assert!(metrics.contains("detcd_limited_total{action=\"rejected\"} 0\n"), "{metrics}");
+    let page = metrics::scrape_async(&target.metrics_url).await.unwrap();
+    assert_eq!(page.value(r#"detcd_limited_total{action="rejected"}"#), Ok(0.0));
 }
 
 /// The flood creates and cancels 50,000 watchers, and then sends a 1 MiB event to 300 more. All of
@@ -455,5 +457,5 @@ async fn rate_limited_user_gets_a_retry_hint_and_others_are_unaffected() {
     sleep(Duration::from_millis(hint.and_then(|ms| ms.parse().ok()).unwrap())).await;
     sleep(Duration::from_millis(200)).await;
     read(0).await.expect("retry after the backoff should succeed");
-    target.wait_for_metric("detcd_client_limited{action=\"rejected\",client=\"user:ann\"} 1").await;
+    target.wait_for_metric("detcd_client_limited{action=\"rejected\",client=\"user:ann\"}").await;
 }

@@ -7,14 +7,13 @@
 use super::greedy::{connect, indexed_headers, open_http2, send};
 use super::keys::{prefix_request, put_keys, put_values};
 use crate::binary;
-use crate::support::metrics::metric;
 use crate::support::timeouts::TIMEOUT;
 use detcd_client::{Client, Config};
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use harness::certificates::Certificates;
 use harness::http2::{DATA, END_HEADERS, END_STREAM, HEADERS, data_frames, frame};
-use harness::{Cluster, free_ports, grpc, http};
+use harness::{Cluster, free_ports, grpc, http, metrics};
 use prost::Message;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -81,8 +80,10 @@ impl Member {
     async fn usage(&self) -> Usage {
         let mut last = Usage { charged: 0.0, resident: 0.0 };
         loop {
-            let charged = metric(&self.metrics_url, "detcd_admitted_bytes").await
-                + metric(&self.metrics_url, "detcd_key_memory_bytes").await;
+            let charged = metrics::value_async(&self.metrics_url, "detcd_admitted_bytes")
+                .await
+                .unwrap()
+                + metrics::value_async(&self.metrics_url, "detcd_key_memory_bytes").await.unwrap();
             let resident = self.anonymous_bytes();
 
             let change = (charged - last.charged).abs() + (resident - last.resident).abs();

@@ -4,9 +4,8 @@
 use super::greedy;
 use crate::binary;
 use crate::support::client::put;
-use crate::support::metrics::metric;
 use crate::support::timeouts::LONG_TIMEOUT;
-use harness::{Cluster, eventually_async, http};
+use harness::{Cluster, eventually_async, http, metrics};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
@@ -94,7 +93,8 @@ async fn stalled_watchers_are_evicted_and_leave_nothing_in_the_kernel() {
         let longest = Queues::of(&url).longest;
         assert!(longest < 256 << 10, "a socket holds {longest} bytes");
 
-        metric(&url, r#"detcd_connections{port="clients"}"#).await < (WATCHERS * 2 / 3) as f64
+        let open = metrics::value_async(&url, r#"detcd_connections{port="clients"}"#).await;
+        open.unwrap() < (WATCHERS * 2 / 3) as f64
     })
     .await;
 
@@ -113,10 +113,10 @@ async fn stalled_watchers_are_evicted_to_admit_a_new_connection() {
     for _ in 0..165 {
         watchers.push(stalled_watcher(&url).await);
     }
-    let budget = metric(&url, "detcd_client_budget_bytes").await;
+    let budget = metrics::value_async(&url, "detcd_client_budget_bytes").await.unwrap();
     eventually_async(LONG_TIMEOUT, "80% of the memory budget is used", async || {
         put(&url, "k", &"v".repeat(6000)).await.expect("small put should succeed");
-        metric(&url, "detcd_admitted_bytes").await > 0.8 * budget
+        metrics::value_async(&url, "detcd_admitted_bytes").await.unwrap() > 0.8 * budget
     })
     .await;
 

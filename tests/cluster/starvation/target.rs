@@ -6,7 +6,7 @@ use crate::support::timeouts::TIMEOUT;
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::lease_client::LeaseClient;
 use futures::stream;
-use harness::{Cluster, Wait, eventually_async, free_ports, http, usage};
+use harness::{Cluster, Wait, eventually_async, free_ports, http, metrics, usage};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tonic::Request;
@@ -120,10 +120,11 @@ impl Target {
         read.unwrap().header.map(|header| header.raft_term)
     }
 
-    /// Waits until the metrics have this line.
-    pub(super) async fn wait_for_metric(&self, line: &str) {
-        eventually_async(WAIT, &format!("metrics contain {line}"), async || {
-            http::get_async(&self.metrics_url, "/metrics").await.body.contains(line)
+    /// Waits until a series matches `selector` and is positive.
+    pub(super) async fn wait_for_metric(&self, selector: &str) {
+        eventually_async(WAIT, &format!("{selector} is positive"), async || {
+            let page = metrics::scrape_async(&self.metrics_url).await.unwrap();
+            page.value(selector).is_ok_and(|value| value > 0.0)
         })
         .await;
     }

@@ -5,7 +5,6 @@
 //! - [`disks`]: disks that hang.
 //! - [`files`]: the files in a data directory.
 //! - [`members`]: starts, changes and observes members.
-//! - [`metrics`]: reads metrics.
 //! - [`space`]: small file systems and alarms.
 //! - [`timeouts`]: how long a test waits.
 //! - [`tools`]: runs `detcdctl` and `detcdutl`.
@@ -16,7 +15,6 @@ pub(crate) mod client;
 pub(crate) mod disks;
 pub(crate) mod files;
 pub(crate) mod members;
-pub(crate) mod metrics;
 pub(crate) mod space;
 pub(crate) mod timeouts;
 pub(crate) mod tools;

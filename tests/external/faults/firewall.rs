@@ -7,7 +7,7 @@ use super::network;
 use crate::support::settings;
 use anyhow::{Context, Result, ensure};
 use harness::http::Request;
-use harness::{Cluster, Run, Wait, retry};
+use harness::{Cluster, Run, Wait, metrics, retry};
 use rand::SeedableRng;
 use rand::distr::{Alphanumeric, SampleString};
 use rand::rngs::StdRng;
@@ -120,8 +120,8 @@ fn check_catches_up(cluster: &mut Cluster, leader: usize, follower: usize) -> Re
     })
     .with_context(|| cluster.log(follower).unwrap_or_default())?;
 
-    let metrics = Request::get(&cluster.members[follower].client_url, "/metrics").send()?.body;
-    ensure!(metrics.contains("snapshot_receive_success{"), "the follower needed no snapshot");
+    metrics::value(&cluster.members[follower].client_url, "etcd_network_snapshot_receive_success")
+        .context("the follower should have needed a snapshot")?;
 
     let other = 3 - leader - follower;
     cluster.kill(other)?;

@@ -9,7 +9,7 @@ use super::writers::{LostPuts, Writers};
 use crate::support::grpc::block_on;
 use crate::support::settings;
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use harness::http;
+use harness::metrics;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::ops::Range;
@@ -222,9 +222,6 @@ fn cut_power(guest: Guest, drives: &mut [Drive], cache: Cache) -> Result<()> {
 
 /// The number of checkpoints that a member has written since its start.
 async fn checkpoint_count(url: &str) -> Result<usize> {
-    let page = http::Request::get(url, "/metrics").send_async().await?.body;
-    let count = page.lines().find_map(|line| {
-        line.strip_prefix("etcd_debugging_snap_save_total_duration_seconds_count ")
-    });
-    Ok(count.context("checkpoint count metric is missing")?.parse()?)
+    let name = "etcd_debugging_snap_save_total_duration_seconds_count";
+    Ok(metrics::value_async(url, name).await? as usize)
 }

@@ -17,9 +17,8 @@ fn watcher_is_counted_as_soon_as_it_is_created() {
 
 /// Whether the member has counted exactly one request with this method and status code.
 async fn handled_once(client: &Client, method: &str, code: &str) -> bool {
-    let series = format!(r#"grpc_server_handled_total{{grpc_code="{code}",grpc_method="{method}""#);
-    let (_, page) = client.http_get("/metrics").await.unwrap();
-    page.lines().any(|line| line.starts_with(&series) && line.ends_with(" 1"))
+    let labels = format!(r#"grpc_code="{code}",grpc_method="{method}""#);
+    client.metric(&format!("grpc_server_handled_total{{{labels}}}")).await == Ok(1.0)
 }
 
 #[test]
@@ -83,7 +82,8 @@ fn removed_members_leave_no_series_behind() {
             sleep(secs(5)).await;
         }
 
-        let (_, page) = client.http_get("/metrics").await.unwrap();
+        let (status, page) = client.http_get("/metrics").await.unwrap();
+        assert_eq!(status, 200);
         for line in page.lines() {
             assert!(!labels.iter().any(|label| line.contains(label)), "{line}");
         }

@@ -6,6 +6,7 @@ use crate::tls::members::{address_of, start_with_client_tls};
 use anyhow::ensure;
 use detcd_net::tls::certificate;
 use harness::http::Request;
+use harness::metrics::MetricsPage;
 use harness::{Run, Wait, detcdctl, retry};
 use std::collections::BTreeSet;
 use std::fs;
@@ -30,10 +31,10 @@ async fn tls_file_changes_take_effect_on_the_next_connection() {
     let other_ca_client = Client::new(&files.ca, Some(&other.sign(4, "alice")));
 
     assert!(alice.is_served(&address).await && bob.is_served(&address).await);
-    let metrics = alice.send(&address, Request::get(&address, "/metrics")).await.unwrap().body;
-    // rcgen's default expiry is in 4096, whose Unix time begins with these two digits.
-    let end = "detcd_certificate_expiry_timestamp_seconds{file=\"cert-file\"} 67";
-    assert!(metrics.contains(end), "expiry should be in the year 4096");
+    let response = alice.send(&address, Request::get(&address, "/metrics")).await.unwrap();
+    let page = MetricsPage::parse(response.status, &response.body).unwrap();
+    let expiry = page.value(r#"detcd_certificate_expiry_timestamp_seconds{file="cert-file"}"#);
+    assert_eq!(expiry, Ok(67_090_118_400.0), "rcgen's default expiry is 4096-01-01");
     assert!(!other_ca_client.is_served(&address).await, "signed by another CA");
     assert!(!Client::new(&files.ca, None).is_served(&address).await, "no certificate");
 

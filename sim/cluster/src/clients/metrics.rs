@@ -7,11 +7,11 @@ use crate::clients::scraper::PAGE_TIMEOUT;
 use crate::members::cluster::Cluster;
 use crate::network::addresses::client_address;
 use crate::network::http;
+use metrics_page::MetricsPage;
 use sim_check::guarantee::Guarantee;
 use sim_check::history::requests;
 use sim_machine::time::Nanos;
 use sim_machine::timer;
-use std::collections::BTreeMap;
 
 /// The minimum by which each metric must grow during two puts, a linearizable range and a delete of
 /// one key.
@@ -53,8 +53,8 @@ const IDLE_GAUGES: &[&str] = &[
 enum MetricsError {
     #[error("to serve /metrics")]
     NotServed,
-    #[error("at {line}")]
-    Malformed { line: String },
+    #[error("to export its metrics: {0}")]
+    Page(#[from] metrics_page::Error),
     #[error("to show 0 for {name}")]
     NotIdle { name: &'static str },
     #[error("to count {count} calls as handled")]
@@ -108,8 +108,8 @@ async fn check_member(caller: &mut Caller, member: usize) -> Result<(), MetricsE
     Ok(())
 }
 
-/// The values on a `/metrics` page by metric name, each summed over its labels.
-struct Scrape(BTreeMap<String, f64>);
+/// One scrape of a member's metrics.
+struct Scrape(MetricsPage);
 
 impl Scrape {
     /// Fetches and parses the member's `/metrics` page.
@@ -118,31 +118,20 @@ impl Scrape {
         let page = timer::timeout(PAGE_TIMEOUT, http::get(&wire, "/metrics")).await;
         let Ok(Ok(page)) = page else { return Err(MetricsError::NotServed) };
 
-        // A sample is `name value` or `name{labels} value`.
-        let text = String::from_utf8_lossy(page.body());
-        let mut values = BTreeMap::new();
-        for line in text.lines().filter(|line| !line.starts_with('#')) {
-            let name = line.split(['{', ' ']).next().unwrap_or_default();
-            let last_word = line.rsplit(' ').next().unwrap_or_default();
-            let Ok(value) = last_word.parse::<f64>() else {
-                return Err(MetricsError::Malformed { line: line.to_string() });
-            };
-            *values.entry(name.to_string()).or_default() += value;
-        }
-        Ok(Scrape(values))
-    }
-
-    fn get(&self, name: &str) -> f64 {
-        self.0.get(name).copied().unwrap_or_default()
+        let body = String::from_utf8_lossy(page.body());
+        Ok(Scrape(MetricsPage::parse(page.status().as_u16(), &body)?))
     }
 
     /// Checks that the watch gauges are 0, and that every started call is counted as handled.
     fn check_idle(&self) -> Result<(), MetricsError> {
-        if let Some(name) = IDLE_GAUGES.iter().find(|name| self.0.get(**name) != Some(&0.0)) {
-            return Err(MetricsError::NotIdle { name });
+        for name in IDLE_GAUGES {
+            if self.0.value(name)? != 0.0 {
+                return Err(MetricsError::NotIdle { name });
+            }
         }
 
-        let open = self.get("grpc_server_started_total") - self.get("grpc_server_handled_total");
+        let started = self.0.value("grpc_server_started_total")?;
+        let open = started - self.0.value("grpc_server_handled_total")?;
         if open != 0.0 {
             return Err(MetricsError::OpenCalls { count: open });
         }
@@ -155,7 +144,9 @@ impl Scrape {
         let event_log = cluster.event_log().lock();
         let in_cluster = if event_log.voters().len() > 1 { GROWTH_IN_CLUSTER } else { &[] };
         for (name, growth_min) in GROWTH.iter().chain(in_cluster) {
-            let growth = self.get(name) - before.get(name);
+            // A labeled counter has no series until its first increment, so only the second scrape
+            // must have it.
+            let growth = self.0.value(name)? - before.0.value(name).unwrap_or(0.0);
             if growth < *growth_min {
                 return Err(MetricsError::TooLittleGrowth {
                     name,
@@ -168,7 +159,7 @@ impl Scrape {
         let is_leader = event_log.members[member].leader == Some(member);
         let gauges = [("has_leader", true), ("is_leader", is_leader), ("is_learner", false)];
         for (name, expected) in gauges {
-            if self.0.get(&format!("etcd_server_{name}")) != Some(&f64::from(expected)) {
+            if self.0.value(&format!("etcd_server_{name}"))? != f64::from(expected) {
                 return Err(MetricsError::WrongRole { name, expected });
             }
         }

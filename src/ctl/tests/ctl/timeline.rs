@@ -3,7 +3,9 @@
 use crate::{WAIT, run, split_args, start, stdout_of};
 use anyhow::ensure;
 use harness::certificates::Certificates;
-use harness::{Cluster, Output, Run, eventually, faults, free_ports, http, retry, scratch_dir};
+use harness::{
+    Cluster, Output, Run, eventually, faults, free_ports, http, metrics, retry, scratch_dir,
+};
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
@@ -64,9 +66,7 @@ fn every_tool_names_two_stalled_disks_and_no_liveness_probe_fails() {
     for path in ["/livez", "/health?serializable=true"] {
         assert_eq!(http::get(&urls[0], path).status, 200, "{path}");
     }
-    let metrics = http::get(&urls[0], "/metrics").body;
-    let stall = metrics.lines().find_map(|line| line.strip_prefix("detcd_disk_stall_seconds "));
-    assert_ne!(stall.unwrap(), "0");
+    assert!(metrics::value(&urls[0], "detcd_disk_stall_seconds").unwrap() > 0.0);
     eventually(WAIT, "it is logged", || cluster.log(0).unwrap().contains("disk is stalled"));
 
     fs::remove_file(switch).unwrap();
@@ -127,7 +127,7 @@ fn partition_timeline_needs_no_quorum_or_auth_and_leaks_no_data() {
     // writes.
     let timeline =
         wait_for_output(&url, "timeline", &["STILL OPEN: m0 serves no clients for 1"]).stdout;
-    assert!(!http::get(&url, "/metrics").body.contains("read_indexes_failed_total 0"));
+    assert!(metrics::value(&url, "etcd_server_read_indexes_failed_total").unwrap() > 0.0);
     assert!(!timeline.contains("failed writes"), "{timeline}");
 }
 

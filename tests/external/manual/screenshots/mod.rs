@@ -13,7 +13,7 @@ use detcd_client::{Client, Config};
 use detcd_proto::etcdserverpb::{PutRequest, RangeRequest};
 use harness::simulator::simulator;
 use harness::terminal::Terminal;
-use harness::{Cluster, Run, detcdctl, detcdutl, faults, free_ports, http, scratch_dir};
+use harness::{Cluster, Run, detcdctl, detcdutl, faults, free_ports, metrics, scratch_dir};
 use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -121,7 +121,7 @@ pub(crate) fn live() -> Result<()> {
 
     thread::sleep(HEALTHY_TIME / 2);
     for (member, file) in cluster.members.iter().zip(&hang_files) {
-        if http::get(&member.client_url, "/metrics").body.contains("etcd_server_is_leader 0") {
+        if metrics::value(&member.client_url, "etcd_server_is_leader")? == 0.0 {
             fs::write(file, "")?;
         }
     }

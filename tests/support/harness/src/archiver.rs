@@ -1,6 +1,6 @@
 //! Runs `detcdctl archive run` in the background.
 
-use crate::{free_ports, http, retry, scratch_dir, signal, wait_or_kill};
+use crate::{free_ports, metrics, retry, scratch_dir, signal, wait_or_kill};
 use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
@@ -51,10 +51,7 @@ impl Archiver {
     /// # Errors
     /// Fails if the HTTP request fails or the metric is missing.
     pub fn metric(&self, suffix: &str) -> io::Result<f64> {
-        let page = http::Request::get(&self.address, "/metrics").send()?.body;
-        let name = format!("detcd_archive_{suffix} ");
-        let value = page.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok());
-        value.ok_or_else(|| io::Error::other(format!("{name}is not in\n{page}")))
+        metrics::value(&self.address, &format!("detcd_archive_{suffix}"))
     }
 
     /// Waits until a metric is at least `minimum`.

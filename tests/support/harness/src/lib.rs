@@ -10,6 +10,7 @@
 //! | run commands in one shell, and get the output of each | [`ShellSession`] |
 //! | read a file of commands with their expected output | [`transcript`] |
 //! | send an HTTP request | [`http`] |
+//! | read a Prometheus metric | [`metrics`] |
 //! | send and receive raw HTTP/2 frames | [`http2`] |
 //! | send gRPC messages as raw bytes | [`grpc`] |
 //! | cut, reset or refuse a client's request | [`faulty_proxy`] |
@@ -40,6 +41,7 @@ pub mod forwarder;
 pub mod grpc;
 pub mod http;
 pub mod http2;
+pub mod metrics;
 pub mod pipes;
 pub mod simulator;
 pub mod terminal;
