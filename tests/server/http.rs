@@ -18,11 +18,12 @@ use harness::forwarder::Forwarder;
 use harness::http::{Connection, Request, Response};
 use harness::http2::{
     ACK, CANCEL, DATA, END_HEADERS, END_STREAM, FRAME_HEAD_BYTES, HEADERS, PING, PREFACE,
-    REFUSED_STREAM, RST_STREAM, SETTINGS, authority, data_frames, frame, get_headers, grpc_headers,
-    header, preface_with, read_frame_of,
+    REFUSED_STREAM, RST_STREAM, SETTINGS, WINDOW_UPDATE, authority, data_frames, frame,
+    get_headers, grpc_headers, header, preface_with, read_frame_of,
 };
 use harness::{Wait, eventually_async, grpc, metrics};
 use serde_json::{Value, json};
+use sim_machine::heap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -742,6 +743,61 @@ async fn excess_streams_are_rejected_and_their_memory_is_released() {
     assert!(metrics::value_async(&member.address, rejected).await.unwrap() >= 4.0);
 
     member.stop();
+}
+
+/// The server runs on the test's thread, so the allocator's count includes all of its memory and
+/// none of another test's. The connection stays open, because closing it would hide a leak.
+#[tokio::test]
+async fn reset_streams_retain_no_memory() {
+    const BATCH_STREAMS: usize = 50;
+    const STREAMS: usize = 10_000;
+    /// Less than one leaked pointer per stream, but enough for the server's background tasks.
+    const GROWTH_BYTES_MAX: i64 = 4 * STREAMS as i64;
+    let member = start().await;
+
+    // A window update of 0 bytes makes the server reset the stream.
+    for (kind, payload) in [(RST_STREAM, CANCEL), (WINDOW_UPDATE, 0)] {
+        for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"] {
+            let open = |id| frame(HEADERS, END_HEADERS, id, &grpc_headers(path));
+            let reset = |id| frame(kind, 0, id, &payload.to_be_bytes());
+            let mut connection = send_frames(&member.address, &[]).await;
+            let mut ids = (1..).step_by(2);
+
+            // Half of the streams are reset before their handler runs, and half while it waits.
+            let mut reset_streams = async |count| {
+                for _ in 0..count / BATCH_STREAMS {
+                    let batch = Vec::from_iter(ids.by_ref().take(BATCH_STREAMS));
+                    let (early, late) = batch.split_at(BATCH_STREAMS / 2);
+                    let first = batch.iter().map(|id| open(*id));
+                    send_and_ping(&mut connection, first.chain(early.iter().map(|id| reset(*id))))
+                        .await;
+                    send_and_ping(&mut connection, late.iter().map(|id| reset(*id))).await;
+                }
+
+                // The last handlers exit during one more round trip.
+                send_and_ping(&mut connection, std::iter::empty()).await;
+            };
+
+            // Let buffers and tables reach their final capacity.
+            reset_streams(10 * BATCH_STREAMS).await;
+            let before_bytes = heap::used_bytes();
+
+            reset_streams(STREAMS).await;
+            let growth_bytes = heap::used_bytes() - before_bytes;
+            assert!(growth_bytes < GROWTH_BYTES_MAX, "{path}, frame {kind}: {growth_bytes} bytes");
+        }
+    }
+
+    member.stop();
+}
+
+/// Sends frames and waits until the server has processed them. Panics if it closes the connection.
+async fn send_and_ping(stream: &mut TcpStream, frames: impl Iterator<Item = Vec<u8>>) {
+    let bytes = Vec::from_iter(frames.flatten().chain(frame(PING, 0, 0, &[0; 8])));
+    stream.write_all(&bytes).await.unwrap();
+
+    let pong = tokio::time::timeout(TIMEOUT, read_frame_of(stream, PING)).await.unwrap();
+    pong.expect("connection should stay open");
 }
 
 fn unlimited_streams() -> Options {

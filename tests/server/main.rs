@@ -20,3 +20,9 @@ mod in_process;
 mod security;
 mod sessions;
 mod tls;
+
+use sim_machine::heap::CountingAllocator;
+
+/// Counts per thread, so that a test can measure an in-process server while other tests run.
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;

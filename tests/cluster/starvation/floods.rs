@@ -155,7 +155,7 @@ async fn idle_connections_to_the_peer_port_do_not_block_peers() {
 }
 
 #[tokio::test]
-async fn reset_streams_retain_no_memory() {
+async fn reset_stream_flood_does_not_block_other_clients() {
     let target = Target::start(&[]).await;
 
     // A window update of 0 bytes makes the server reset the stream. The last flood resets each
