@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn error_messages_match_etcd() {
+    fn invalid_urls_are_rejected_with_a_reason() {
         let rejections = [
             ("localhost:2379", "URL scheme must be http, https, unix, or unixs: localhost:2379"),
             ("ftp://a:1", "URL scheme must be http, https, unix, or unixs: ftp://a:1"),

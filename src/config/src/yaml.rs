@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn config_file_parsing_matches_etcd() {
+    fn config_file_keys_map_to_flags() {
         let given = parse(
             "name: m1\n\
              election-timeout: 2000\n\

@@ -2,8 +2,8 @@
 //! users, and the findings of `doctor`.
 //!
 //! `testdata/commands.txt` lists commands and their expected output in the `harness::transcript`
-//! format. Apart from the hints, the output matches etcdctl 3.7.1. Set `REWRITE=1` to regenerate
-//! the file.
+//! format. `REWRITE=1` records it from `detcdctl`, so it only detects changes. The comparison with
+//! `etcdctl` is in `tests/external/clients/etcdctl`.
 
 mod aliases;
 mod backup_compaction;
@@ -115,12 +115,13 @@ fn masked_lines(stdout: &str) -> String {
 }
 
 #[test]
-fn command_output_matches_etcdctl() {
+fn command_output_matches_the_recorded_transcript() {
     let cluster = start(1, &[]);
     let endpoint = cluster.endpoints().remove(0);
     let address = endpoint.rsplit('/').next().unwrap();
     let expected = Transcript::read(Path::new(TESTDATA), |label| panic!("unknown label {label}"));
     let expected = expected.unwrap();
+    assert!(!expected.steps.is_empty());
 
     let mut found = Transcript::default();
     for step in &expected.steps {
