@@ -371,7 +371,7 @@ fn hash_mismatch_on_empty_revision_is_not_corruption() {
 fn superseded_archiver_cannot_delete() {
     let fixture = Fixture::up_to(6);
     block_on(fixture.archive.claim(2)).unwrap();
-    block_on(fixture.archive.claim(2)).unwrap_err();
+    assert!(matches!(block_on(fixture.archive.claim(2)), Err(Error::Store { .. })));
     assert!(matches!(fixture.clean_up(0), Err(Error::Superseded)));
 }
 
@@ -492,7 +492,8 @@ fn file_can_be_rewritten_only_with_the_same_contents() {
 
     fixture.write(Name::Writer(1), vec![1]);
     fixture.write(Name::Writer(1), vec![1]);
-    block_on(fixture.archive.write(Name::Writer(1), vec![2])).unwrap_err();
+    let rewritten = block_on(fixture.archive.write(Name::Writer(1), vec![2]));
+    assert!(matches!(rewritten, Err(Error::Corrupt(_))), "{rewritten:?}");
     assert_eq!(block_on(fixture.archive.read(Name::Writer(1))).unwrap(), vec![1]);
 }
 

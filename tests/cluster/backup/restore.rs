@@ -223,7 +223,8 @@ async fn restore_warns_about_an_active_alarm() {
     assert!(advice.contains("the CORRUPT alarm is active") && advice.contains("alarm disarm"));
 
     start(&mut cluster, &[0], &[]);
-    put(&url, "key", "rejected").await.unwrap_err();
+    let rejection = put(&url, "key", "rejected").await.unwrap_err();
+    assert_eq!(rejection.message(), "etcdserver: corrupt cluster");
     detcdctl(&url).args(["alarm", "disarm"]).run_ok();
     assert_eq!(value(&cluster, 0).await, "saved");
 }

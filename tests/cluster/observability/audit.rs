@@ -32,7 +32,8 @@ async fn audit_log_records_users_and_keys_but_no_secrets() {
 
     let token = enable_auth(&url).await;
     let mut kv = kv(&url);
-    kv.put(put_request("/other", PASSWORD)).await.expect_err("put should require a user");
+    let rejection = kv.put(put_request("/other", PASSWORD)).await.unwrap_err();
+    assert_eq!(rejection.message(), "etcdserver: user name is empty");
     for key in ["/other", "/secret/a"] {
         let mut request = Request::new(put_request(key, PASSWORD));
         request.metadata_mut().insert("token", token.parse().unwrap());

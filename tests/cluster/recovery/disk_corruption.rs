@@ -284,7 +284,7 @@ async fn force_new_cluster_recovers_when_entries_are_lost_on_all_members() {
     // No member's state is recent enough to continue from the first entry in its peers' logs.
     cluster.wait_for_log(0, "cannot rebuild this member's state", TIMEOUT).await;
     wait_for_state(&urls[2], "catching-up").await;
-    put(&urls[2], "key", "value").await.expect_err("there should be no leader");
+    put(&urls[2], "key", "value").await.expect_err("member should not accept connections");
 
     // The operator backs up the lagging member and restores all members from that backup.
     for index in 0..3 {

@@ -65,7 +65,8 @@ async fn request_with_an_oversized_response_fails_without_side_effects() {
 
     let sort_target = pb::range_request::SortTarget::Value.into();
     let by_value = pb::RangeRequest { sort_target, keys_only: true, ..prefix_request("a/") };
-    assert!(client.call(by_value).await.is_err(), "sorting by value should exceed the limit");
+    let rejection = client.call(by_value).await.unwrap_err();
+    assert!(rejection.to_string().contains("limit of 64 MiB"), "{rejection}");
     assert_eq!(client.call(deletion("a/", /* prev_kv */ false)).await.unwrap().deleted, 300);
 }
 
@@ -103,7 +104,8 @@ async fn keys_over_the_memory_limit_raise_nospace_until_compacted() {
     cluster.spawn(0).unwrap();
     cluster.wait_ready(0, TIMEOUT).unwrap();
     client.reconnect().await;
-    put(&url, "b", "").await.expect_err("alarm should survive a restart");
+    let after_restart = put(&url, "b", "").await.expect_err("alarm should survive a restart");
+    assert_eq!(after_restart.message(), rejection.message());
 
     let deleted = client.call(deletion("a/", /* prev_kv */ false)).await.unwrap();
     let revision = deleted.header.unwrap().revision;

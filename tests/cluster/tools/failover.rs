@@ -158,7 +158,7 @@ fn check_locks_and_elections_survive(fault: &str) {
     // The new leader has restarted the default TTL of 10 s, so only renewals keep both keys.
     thread::sleep(Duration::from_secs(12));
     assert_eq!(count_keys(&urls[1], "jobs"), 2);
-    assert!(waiter.lines.try_recv().is_err(), "the lock has two holders");
+    assert_eq!(waiter.lines.try_recv(), Err(mpsc::TryRecvError::Empty), "should still be waiting");
 
     leader.stop();
     assert_eq!(count_keys(&urls[1], "vote"), 0);

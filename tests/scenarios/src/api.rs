@@ -23,8 +23,9 @@ fn watch_resumes_on_another_member_until_it_is_compacted() {
         client.put("k", "v").await.unwrap();
         let seen = watch.next().await.unwrap().revision;
 
+        // tonic reports a broken connection as `Unknown`.
         cluster.crash(0);
-        assert!(watch.next().await.is_err());
+        assert_eq!(watch.next().await.unwrap_err().code, Code::Unknown);
         cluster.new_leader(0).await;
         let revision = client.delete("k").await.unwrap();
 

@@ -1,6 +1,35 @@
 //! A follower catches up from the log whenever the retained entries reach back far enough.
 
+use crate::support::put_keys;
 use sim_scenario::*;
+
+/// Waits until m2 has caught up, and returns whether it needed a snapshot.
+async fn catches_up_from_a_snapshot(cluster: &Cluster) -> bool {
+    let client = cluster.client(2);
+    eventually(secs(10), async || client.put("k", "v").await.is_ok()).await;
+
+    // The metric has no series until the first snapshot.
+    match client.metric("etcd_network_snapshot_receive_success").await {
+        Ok(count) => count > 0.0,
+        Err(error) if error.code == Code::NotFound => false,
+        Err(error) => panic!("scrape failed: {error}"),
+    }
+}
+
+/// The control for the other scenarios, which would also pass if the metric were never updated.
+#[test]
+fn follower_behind_the_retained_log_needs_a_snapshot() {
+    let scenario = Scenario::new().flag("snapshot-count", 10).flag("snapshot-catchup-entries", 1);
+    scenario.run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        cluster.stop(2).await;
+        put_keys(&cluster.client(0), 100).await;
+        sleep(secs(10)).await;
+
+        cluster.restart(2);
+        assert!(catches_up_from_a_snapshot(&cluster).await);
+    });
+}
 
 #[test]
 fn new_leader_catches_up_a_follower_without_a_snapshot() {
@@ -13,12 +42,7 @@ fn new_leader_catches_up_a_follower_without_a_snapshot() {
 
         cluster.crash(0);
         cluster.restart(2);
-        let client = cluster.client(2);
-        eventually(secs(10), async || client.put("k", "v").await.is_ok()).await;
-
-        // The metric exists only after the first snapshot.
-        let snapshots = client.metric("etcd_network_snapshot_receive_success").await;
-        assert!(snapshots.is_err(), "m2 has received a snapshot");
+        assert!(!catches_up_from_a_snapshot(&cluster).await);
     });
 }
 
@@ -38,10 +62,6 @@ fn restarted_leader_catches_up_a_follower_without_a_snapshot() {
         for member in cluster.members() {
             cluster.restart(member);
         }
-        let client = cluster.client(2);
-        eventually(secs(10), async || client.put("k", "v").await.is_ok()).await;
-
-        let snapshots = client.metric("etcd_network_snapshot_receive_success").await;
-        assert!(snapshots.is_err(), "m2 has received a snapshot");
+        assert!(!catches_up_from_a_snapshot(&cluster).await);
     });
 }

@@ -32,7 +32,7 @@ fn watcher_that_never_resumes_reading_is_not_a_violation() {
 
         stuck.stop_reading();
         client.put("k", "v").await.unwrap();
-        assert!(stuck.next().await.is_err());
+        assert_eq!(stuck.next().await.unwrap_err().code, Code::DeadlineExceeded);
     });
 }
 

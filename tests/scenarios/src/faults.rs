@@ -11,7 +11,7 @@ fn isolated_leader_serves_no_stale_read() {
         cluster.isolate(old);
         let new = cluster.new_leader(old).await;
         cluster.client(new).put("k", "v2").await.unwrap();
-        assert!(cluster.client(old).get("k").await.is_err());
+        assert_eq!(cluster.client(old).get("k").await.unwrap_err().code, Code::Unavailable);
 
         cluster.heal().await;
         assert_eq!(cluster.client(old).get("k").await.unwrap(), "v2");
@@ -24,7 +24,10 @@ fn partition_discards_the_uncommitted_write_of_the_minority() {
         cluster.move_leader(0).await.unwrap();
 
         cluster.partition(&[0, 1], &[2, 3, 4]);
-        assert!(cluster.client(0).put("minority", "v").await.is_err());
+        assert_eq!(
+            cluster.client(0).put("minority", "v").await.unwrap_err().code,
+            Code::Unavailable
+        );
         cluster.client(2).put("majority", "v").await.unwrap();
 
         cluster.heal().await;

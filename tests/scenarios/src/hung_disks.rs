@@ -36,7 +36,8 @@ fn undecidable_renewal_times_out_without_blocking_its_stream() {
         for member in cluster.members() {
             cluster.freeze_disk(member);
         }
-        client.with_timeout(secs(1)).revoke(revoked).await.unwrap_err();
+        let revocation = client.with_timeout(secs(1)).revoke(revoked).await;
+        assert_eq!(revocation.unwrap_err().code, Code::DeadlineExceeded);
         let same_stream = stream.clone();
         let undecided = cluster.spawn(async move { same_stream.renew(revoked).await });
         sleep(millis(100)).await;
@@ -56,7 +57,8 @@ fn many_stuck_renewals_do_not_fill_their_stream() {
 
         // Renewals of `revoked` must wait for its pending revocation, but must not block `kept`.
         let frozen = cluster.freeze_disk(0);
-        client.with_timeout(millis(100)).revoke(revoked).await.unwrap_err();
+        let revocation = client.with_timeout(millis(100)).revoke(revoked).await;
+        assert_eq!(revocation.unwrap_err().code, Code::DeadlineExceeded);
         let stuck = join_all((0..300).map(|_| stream.renew(revoked)));
         let renew_kept = async {
             sleep(millis(100)).await;
@@ -78,7 +80,7 @@ fn readyz_fails_while_a_quorum_of_disks_is_frozen() {
 
         cluster.freeze_disk(0);
         cluster.freeze_disk(1);
-        cluster.client(2).put("k", "v").await.unwrap_err();
+        assert_eq!(cluster.client(2).put("k", "v").await.unwrap_err().code, Code::Unavailable);
         sleep(secs(5)).await;
         for member in cluster.members() {
             assert_eq!(status(member, "/readyz").await, 503);

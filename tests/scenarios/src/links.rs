@@ -83,10 +83,18 @@ fn idle_link_to_a_member_with_a_long_election_timeout_stays_open() {
     Scenario::new().member_flag(2, "election-timeout", 10_000).run(async |cluster| {
         cluster.move_leader(0).await.unwrap();
         let client = cluster.client(1);
-        let failures = async || client.metric("etcd_network_peer_sent_failures_total").await;
+        let failures = async || match client.metric("etcd_network_peer_sent_failures_total").await {
+            Err(error) if error.code == Code::NotFound => 0.0,
+            scraped => scraped.unwrap(),
+        };
 
         let before = failures().await;
         sleep(secs(8)).await;
         assert_eq!(failures().await, before);
+
+        // The metric has no series until the first failure, so check that a failure would count.
+        cluster.crash(2);
+        sleep(secs(8)).await;
+        assert!(failures().await > before);
     });
 }

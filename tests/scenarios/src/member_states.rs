@@ -24,8 +24,14 @@ fn joining_member_raises_no_alarm_and_rejects_unauthenticated_clients() {
         let anonymous = cluster.client(1).anonymous();
         let mut was_joining = false;
         let is_serving = async || {
-            anonymous.remove_member(1).await.unwrap_err();
-            anonymous.get_serializable(key(1)).await.unwrap_err();
+            let removal = anonymous.remove_member(1).await.unwrap_err();
+            let as_learner = removal == "etcdserver: rpc not supported for learner";
+            assert!(as_learner || removal.code == Code::Unavailable, "{removal:?}");
+
+            let read = anonymous.get_serializable(key(1)).await.unwrap_err();
+            let is_denied = read == "etcdserver: user name is empty";
+            assert!(is_denied || read.code == Code::Unavailable, "{read:?}");
+
             was_joining |= has_state(&anonymous, "joining").await;
             has_state(&anonymous, "serving").await
         };
@@ -84,7 +90,9 @@ fn member_with_a_rolled_back_disk_halts_and_no_write_is_lost() {
         cluster.restart(1);
         let reason = cluster.wait_for_exit(1).await;
         assert!(reason.contains("has lost log entries"), "{reason}");
-        cluster.client(0).put("k", "v").await.expect_err("m1 should not count toward quorum");
+        let error =
+            cluster.client(0).put("k", "v").await.expect_err("m1 should not count toward quorum");
+        assert_eq!(error.code, Code::Unavailable);
 
         // On the second restart, there is no leader to reveal the data loss.
         cluster.crash(0);

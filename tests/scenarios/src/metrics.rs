@@ -31,8 +31,8 @@ fn abandoned_requests_count_toward_latency() {
         let ranges = metric("etcd_server_range_duration_seconds_count").await;
 
         cluster.crash(1 - cluster.leader().await);
-        client.put("k", "v").await.unwrap_err();
-        client.get("k").await.unwrap_err();
+        assert_eq!(client.put("k", "v").await.unwrap_err().code, Code::DeadlineExceeded);
+        assert_eq!(client.get("k").await.unwrap_err().code, Code::DeadlineExceeded);
         sleep(millis(100)).await;
 
         assert_eq!(metric("etcd_server_request_duration_seconds_count").await, requests + 2.0);
@@ -46,7 +46,11 @@ fn canceled_and_rejected_requests_are_counted() {
         let client = cluster.client(0);
         let metric = async |name| client.metric(name).await.unwrap();
         let histogram = client.metric("grpc_server_handling_seconds_count").await;
-        assert!(histogram.is_err(), "should require --metrics=extensive");
+        assert_eq!(
+            histogram.unwrap_err().code,
+            Code::NotFound,
+            "should require --metrics=extensive"
+        );
 
         // Without a quorum, a put stays pending until its client cancels it.
         cluster.crash(1);
@@ -55,14 +59,14 @@ fn canceled_and_rejected_requests_are_counted() {
             cluster.spawn(async move { writer.with_timeout(millis(500)).put("k", "v").await });
         eventually(secs(1), async || metric("etcd_server_proposals_pending").await > 0.0).await;
 
-        put.await.unwrap_err();
+        assert_eq!(put.await.unwrap_err().code, Code::DeadlineExceeded);
         eventually(secs(1), async || handled_once(&client, "Put", "Canceled").await).await;
         assert!(metric("etcd_server_proposals_failed_total").await >= 1.0);
 
         // Once the member has no leader, it rejects a stream that requires one.
         sleep(secs(4)).await;
         assert_eq!(metric("etcd_server_has_leader").await, 0.0);
-        client.require_leader().watch("k").await.unwrap_err();
+        assert_eq!(client.require_leader().watch("k").await.unwrap_err(), "etcdserver: no leader");
         assert!(handled_once(&client, "Watch", "Unavailable").await);
     });
 }

@@ -17,7 +17,7 @@ async fn reuse_id<T>(cluster: &Cluster, request: impl AsyncFnOnce(&Client) -> T)
     for other in cluster.others(follower) {
         cluster.block_link(other, follower);
     }
-    client.txn(create("first")).await.unwrap_err();
+    assert_eq!(client.txn(create("first")).await.unwrap_err(), "etcdserver: request timed out");
     assert_eq!(cluster.client(leader).get("lock").await.unwrap(), "first");
 
     cluster.repeat_request_ids(follower, 1);
@@ -34,7 +34,7 @@ fn reused_request_id_does_not_return_an_earlier_success() {
     for value in ["second", "first"] {
         Scenario::new().run(async |cluster| {
             let response = reuse_id(&cluster, async |client| client.txn(create(value)).await).await;
-            assert!(!response.is_ok_and(|response| response.succeeded));
+            assert!(!response.unwrap().succeeded);
         });
     }
 }

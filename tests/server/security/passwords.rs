@@ -32,7 +32,8 @@ async fn password_change_without_a_password_does_not_set_an_empty_one() {
     root.ok("UserChangePassword", json!({"name": "ann"})).await;
     root.ok("UserChangePassword", json!({"name": "bob", "hashedPassword": base64(HASH)})).await;
     let no_base64 = json!({"name": "bob", "hashedPassword": HASH});
-    root.call("UserChangePassword", no_base64).await.expect_err("should be rejected");
+    let rejection = root.call("UserChangePassword", no_base64).await.unwrap_err();
+    assert!(rejection.contains("no password user"), "{rejection:?}");
 
     let found = join_all(["ann", "bob"].map(|name| accepted_passwords(&anonymous, name))).await;
     assert_eq!(found, [vec![], vec!["allmine"]]);
@@ -48,7 +49,8 @@ async fn user_can_be_added_by_hash_and_unknown_permission_type_is_rejected() {
     assert_eq!(accepted_passwords(&anonymous, "bob").await, ["allmine"]);
 
     let unknown = json!({"name": "own", "perm": {"permType": 7, "key": base64("a")}});
-    root.call("RoleGrantPermission", unknown).await.expect_err("should be rejected");
+    let rejection = root.call("RoleGrantPermission", unknown).await.unwrap_err();
+    assert!(rejection.contains("unknown value of permission type"), "{rejection:?}");
 }
 
 /// A failed login takes at least a second, and its error does not tell whether the user exists. The
@@ -91,12 +93,14 @@ async fn all_72_password_bytes_count_and_longer_passwords_are_rejected() {
     let root = anonymous.enable_auth().await;
     let bob = |end: &str| json!({"name": "bob", "password": "x".repeat(71) + end});
 
-    root.call("UserAdd", bob("ab")).await.expect_err("password is too long");
+    let rejection = root.call("UserAdd", bob("ab")).await.unwrap_err();
+    assert!(rejection.contains("exceeds 72 bytes"), "{rejection:?}");
     root.ok("UserAdd", bob("a")).await;
-    root.call("UserChangePassword", bob("ab")).await.expect_err("password is too long");
+    assert_eq!(root.call("UserChangePassword", bob("ab")).await, Err(rejection));
 
     anonymous.ok("Authenticate", bob("a")).await;
-    anonymous.call("Authenticate", bob("b")).await.expect_err("the last byte differs");
+    let rejection = anonymous.call("Authenticate", bob("b")).await.unwrap_err();
+    assert!(rejection.contains("authentication failed"), "{rejection:?}");
 }
 
 /// Whether a file below this path has the text in its first megabyte.

@@ -165,7 +165,8 @@ async fn auth_errors_do_not_depend_on_stored_data() {
     assert!(differences.is_empty(), "{differences:#?}");
 
     let keyless = json!({"success": [{"requestTxn": {}}]});
-    Client::new(full).call("Txn", keyless).await.expect_err("should require a user");
+    let rejection = Client::new(full).call("Txn", keyless).await.unwrap_err();
+    assert!(rejection.contains("user name is empty"), "{rejection:?}");
     assert_eq!(raft_index(&root).await, before, "a rejected request reached the Raft log");
 }
 

@@ -747,7 +747,8 @@ fn chain_of_same_name_cas(count: u8) -> Chain {
 #[test]
 fn path_building_among_identically_named_cas_is_bounded() {
     verify_server(&chain_of_same_name_cas(20)).expect("chain should be accepted");
-    verify_server(&chain_of_same_name_cas(101)).expect_err("search should hit its limit");
+    let rejection = verify_server(&chain_of_same_name_cas(101)).unwrap_err();
+    assert!(rejection.to_string().contains("UnknownIssuer"), "{rejection}");
 }
 
 /// Each forged intermediate that claims the root as its issuer costs a signature check. The genuine
@@ -765,7 +766,8 @@ fn signature_checks_on_forged_intermediates_are_bounded() {
     };
 
     verify_server(&after_forgeries(4)).expect("chain should be accepted");
-    verify_server(&after_forgeries(48)).expect_err("search should hit its limit");
+    let rejection = verify_server(&after_forgeries(48)).unwrap_err();
+    assert!(rejection.to_string().contains("UnknownIssuer"), "{rejection}");
 }
 
 /// detcd rejects a few chains that etcd accepts. Each error identifies the offending certificate

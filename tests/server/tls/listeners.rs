@@ -77,7 +77,8 @@ async fn stalled_handshakes_do_not_delay_other_clients() {
     let newer = Client::with_versions(&files.ca, Some(&alice), &[&TLS13]);
     let older = Client::with_versions(&files.ca, Some(&alice), &[&TLS12]);
     assert!(newer.is_served(&address).await);
-    assert!(older.connect(&address).await.is_err(), "TLS 1.2 should be rejected");
+    let rejection = older.connect(&address).await.unwrap_err();
+    assert!(rejection.to_string().contains("ProtocolVersion"), "{rejection}");
     assert!(begin.elapsed() < Duration::from_secs(8), "stalled handshakes delayed a client");
 
     // Without ALPN, the first bytes decide: this client speaks HTTP/2 (a preface and settings).

@@ -131,7 +131,7 @@ async fn lagging_member_denies_snapshot_after_root_role_is_revoked() {
     };
     let mut bob = MaintenanceClient::new(bob);
     let (backup, ()) = tokio::join!(bob.snapshot(api::SnapshotRequest {}), thaw);
-    backup.expect_err("should be rejected");
+    assert_eq!(backup.unwrap_err().message(), "etcdserver: permission denied");
 }
 
 #[tokio::test]
@@ -157,7 +157,8 @@ async fn certificate_without_common_name_is_limited_to_health_checks() {
         .await
         .expect("any user should be allowed");
 
-    put(monitor.clone(), "a").await.expect_err("no access");
+    let rejection = put(monitor.clone(), "a").await.unwrap_err();
+    assert_eq!(rejection.message(), "etcdserver: permission denied");
     let rejection = AuthClient::new(monitor).auth_disable(api::AuthDisableRequest {}).await;
     assert_eq!(
         rejection.expect_err("should require root").message(),
@@ -228,8 +229,11 @@ async fn without_a_leader_only_a_certificate_with_the_role_root_may_defragment()
     .unwrap();
 
     root.defragment(api::DefragmentRequest {}).await.unwrap();
+
+    // A denial needs up-to-date permissions, so the request fails for lack of a leader instead.
     let mut nobody = MaintenanceClient::new(connect(&files, url, "nobody").await);
-    nobody.defragment(api::DefragmentRequest {}).await.expect_err("unknown user should be denied");
+    let rejection = nobody.defragment(api::DefragmentRequest {}).await.unwrap_err();
+    assert_eq!(rejection.message(), "etcdserver: no leader");
 }
 
 /// Calls the JSON gateway, with a token unless that is empty.

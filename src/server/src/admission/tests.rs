@@ -233,7 +233,8 @@ fn user_is_rejected_while_its_byte_limit_is_exhausted() {
     // A single RPC may exceed the user's limit, which then blocks the user's other RPCs.
     assert!(first.try_reserve(MIB) && first.try_reserve(2 * MIB));
     assert_eq!(second.reserve(MIB).now_or_never(), Some(Err(Error::OverLimit)));
-    assert!(second.identify(Some(&"a".into()), || false).is_err());
+    let rejection = second.identify(Some(&"a".into()), || false).unwrap_err();
+    assert_eq!(rejection.message(), "etcdserver: too many requests");
     drop(first);
     assert!(second.try_reserve(MIB));
 }
@@ -396,5 +397,5 @@ fn range_burst_does_not_reject_watchers_on_an_open_stream() {
     drop(lists);
 
     // Watchers are still limited by their own size.
-    assert!(stream.retain_bytes(75 * MIB).is_err());
+    assert_eq!(stream.retain_bytes(75 * MIB), Err(Error::OverLimit));
 }

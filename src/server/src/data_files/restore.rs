@@ -394,7 +394,7 @@ mod tests {
         member.corrupt_file(Path::new(""));
         // The corrupt block is in the middle of the data file, after the values that this keeps.
         member.rewrite(|record| record.tombstone || record.main < 20).await.unwrap();
-        member.rewrite(|_| true).await.expect_err("a value is corrupt");
+        assert!(matches!(member.rewrite(|_| true).await, Err(StorageError::Corrupt { .. })));
     }
 
     #[tokio::test]
@@ -420,7 +420,7 @@ mod tests {
         let start =
             |hint_files| restore(&table, &metas, restored, LoadBudget::for_values(0), hint_files);
         // The data file is corrupt, so loading succeeds only if the hint file is read instead.
-        assert!(start(None).await.is_err());
+        assert!(matches!(start(None).await, Err(LoadError::Storage(StorageError::Corrupt { .. }))));
 
         let store = start(Some(&hint_files)).await.expect("no value is read");
         assert_eq!(store.revision(), file.meta().last.main);

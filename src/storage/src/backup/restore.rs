@@ -773,7 +773,8 @@ mod tests {
             let disk = MemDisk::new();
             // While the first restore holds the lock, a second one fails and removes nothing.
             let running = begin_restore(&disk, wal_dir);
-            restore_on(&disk).unwrap_err();
+            let error = restore_on(&disk).unwrap_err();
+            assert!(error.to_string().contains("is locked"), "{error}");
             assert!(exists(&disk, OLD_FILE));
 
             // After the interruption, its files and its WAL location are discarded.
@@ -805,7 +806,8 @@ mod tests {
             drop(begin_restore(&disk, Some(Path::new("/log"))));
             block_on(disk.create(Path::new(other))).unwrap();
 
-            restore_on(&disk).expect_err(other);
+            let error = restore_on(&disk).expect_err(other);
+            assert!(error.to_string().contains("not empty"), "{other}: {error}");
             assert!(exists(&disk, OLD_FILE));
         }
     }

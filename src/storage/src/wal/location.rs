@@ -370,7 +370,8 @@ mod tests {
         assert_eq!(located(&disk, Some("/original")), Ok("/original".into()));
         assert_eq!(located(&disk, None), Ok("/original".into()));
         // The data directory is now known to own `/original`, so no other WAL is accepted.
-        located(&disk, Some("/copied")).unwrap_err();
+        let rejected = located(&disk, Some("/copied")).unwrap_err();
+        assert!(rejected.contains("WAL is in /original"), "{rejected}");
     }
 
     #[test]
