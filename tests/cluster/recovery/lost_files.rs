@@ -15,6 +15,15 @@ fn set_len(path: &Path, len: u64) {
     file.set_len(len).unwrap();
 }
 
+fn damage_all(member_dir: &Path, extension: &str, damage: fn(&Path)) {
+    let paths = checkpoint_files(member_dir, extension);
+    assert!(!paths.is_empty(), "{member_dir:?} has no .{extension} file");
+
+    for path in &paths {
+        damage(path);
+    }
+}
+
 #[tokio::test]
 async fn deleted_or_truncated_files_are_repaired_from_peers() {
     let flags = ["--resident-bytes=0", "--scrub-bytes-per-second=1000000000"];
@@ -24,9 +33,7 @@ async fn deleted_or_truncated_files_are_repaired_from_peers() {
     let dir = cluster.members[victim].dir.clone();
 
     // Truncate the data files while the member is running.
-    for path in &checkpoint_files(&dir, "run") {
-        set_len(path, 1000);
-    }
+    damage_all(&dir, "run", |path| set_len(path, 1000));
     check_values(&url, 0..DATA_FILE_VALUES).await;
     eventually_async(LONG_TIMEOUT, "truncated files are replaced", || is_intact(&dir)).await;
 
@@ -36,9 +43,7 @@ async fn deleted_or_truncated_files_are_repaired_from_peers() {
     for (extension, lose) in [("run", delete), ("manifest", delete), ("manifest", empty)] {
         defragment(&url).await;
         cluster.kill(victim).unwrap();
-        for path in &checkpoint_files(&dir, extension) {
-            lose(path);
-        }
+        damage_all(&dir, extension, lose);
 
         cluster.spawn(victim).unwrap();
         cluster.wait_ready(victim, LONG_TIMEOUT).unwrap();

@@ -430,9 +430,10 @@ fn cleanup_deletes_nothing_while_the_manifests_are_unreadable() {
     let (disk, last) = disk_after_workload();
     let dir = checkpoint_dir();
     let names = block_on(disk.list(&dir)).unwrap();
+    let manifests = Vec::from_iter(names.iter().filter(|name| name.ends_with(".manifest")));
+    assert!(!manifests.is_empty(), "{names:?}");
     let toggle_damage = || {
-        let mut manifests = names.iter().filter(|name| name.ends_with(".manifest"));
-        assert!(manifests.all(|name| disk.flip_bit(&dir.join(name), 60, 2)));
+        assert!(manifests.iter().all(|name| disk.flip_bit(&dir.join(name), 60, 2)));
     };
 
     toggle_damage();

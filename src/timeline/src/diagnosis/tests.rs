@@ -516,7 +516,7 @@ fn startup_does_not_imply_prior_downtime() {
     restarted.lines.insert(1, (30, start));
 
     let causes = causes(&observe([observer, restarted]));
-    assert!(causes.iter().all(|cause| cause.starts_with("m1 is unreachable")), "{causes:?}");
+    assert!(matches!(&causes[..], [cause] if cause.starts_with("m1 is unreachable")), "{causes:?}");
 }
 
 #[test]
