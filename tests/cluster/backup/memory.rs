@@ -10,6 +10,8 @@ use std::time::Duration;
 /// One step of a backup may read this many values.
 const VALUES: usize = 128;
 const VALUE_BYTES: usize = 1 << 20;
+/// A quarter of the values.
+const GROWTH_MIB_MAX: f64 = 32.0;
 
 /// Waits for checkpoints and data file rewrites to finish, since they also use memory.
 async fn wait_idle(pids: &[u32]) {
@@ -47,5 +49,5 @@ async fn a_backup_copies_only_a_few_large_values_at_a_time() {
 
     let grown = usage::peak_rss_mib(&pids) - before;
     println!("the backup took {grown:.0} MiB");
-    assert!(grown < VALUES as f64, "{grown} MiB");
+    assert!(grown < GROWTH_MIB_MAX, "{grown} MiB");
 }
