@@ -96,6 +96,10 @@ fn operations(sh: &Shell) -> Result {
     // A control for the `deployments` stage: etcd must pass the same steps.
     external(sh, "deployments::etcd").run()?;
 
+    // These tests claim that etcd behaves like detcd, so etcd must pass them too.
+    let etcd = tools::etcd_release(sh, tools::NEW_ETCD)?.join("etcd");
+    cmd!(sh, "cargo test --test cluster as_in_etcd").env("DETCD_PROGRAM", etcd).run()?;
+
     sh.set_var("DETCD_OLD", last_release::build(sh)?.join("detcd"));
     external(sh, "upgrade::").run()?;
 

@@ -110,8 +110,9 @@ async fn every_rpc_on_every_port_rejects_too_many_fields() {
     }
 }
 
+/// etcd 3.7.5 returns these errors for an empty DATA frame.
 #[tokio::test]
-async fn empty_body_gets_the_same_error_as_in_etcd() {
+async fn empty_body_is_rejected_as_a_missing_request() {
     let target = Target::start_without_memory_limit(&[]).await;
     let channel = greedy::channel(&target.url);
 
