@@ -11,6 +11,7 @@ pub mod directories;
 pub mod disk;
 pub mod heap;
 pub mod random;
+pub mod secrets;
 pub mod slow_steps;
 pub mod time;
 pub mod timer;

@@ -7,7 +7,7 @@
 
 use detcd_env::log::MemOutput;
 use detcd_env::recorder::NoRecorder;
-use detcd_env::{Disk, Env, SeededSecrets};
+use detcd_env::{Disk, Env};
 use detcd_proto::etcdserverpb::PutRequest;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use futures::executor::block_on;
@@ -25,6 +25,7 @@ use sim_machine::directories::DATA_DIR;
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskFaults;
 use sim_machine::random::SimRng;
+use sim_machine::secrets::SimSecrets;
 use sim_machine::timer::{sleep, timeout};
 use sim_plan::Plan;
 use sim_plan::options::Options;
@@ -185,7 +186,7 @@ impl World {
             clock: Arc::new(SimClock::new(EPOCH + Duration::from_nanos(self.event_log.now()))),
             disk: Arc::new(host.disk.clone()),
             seed,
-            secrets: Arc::new(SeededSecrets::new(!seed)),
+            secrets: Arc::new(SimSecrets::new(!seed)),
             recorder: Arc::new(NoRecorder),
         };
         let start = Start {

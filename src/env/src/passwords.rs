@@ -1,7 +1,7 @@
 //! Password hashing with bcrypt. Because bcrypt is deliberately slow, it runs on the blocking pool
 //! with limited concurrency.
 
-use crate::spawn_blocking;
+use crate::{Secrets, spawn_blocking};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -10,6 +10,7 @@ pub const PASSWORD_BYTES_MAX: usize = 72;
 
 /// Hashes and verifies passwords.
 pub struct Passwords {
+    secrets: Arc<dyn Secrets>,
     cost: u32,
     permits: Arc<Semaphore>,
 }
@@ -17,18 +18,15 @@ pub struct Passwords {
 impl Passwords {
     /// Creates a hasher. `cost` is the base-2 logarithm of the number of rounds (`--bcrypt-cost`).
     /// Up to `concurrency` passwords are hashed concurrently, and the rest wait.
-    pub fn new(cost: u32, concurrency: usize) -> Passwords {
-        Passwords { cost, permits: Arc::new(Semaphore::new(concurrency)) }
+    pub fn new(secrets: Arc<dyn Secrets>, cost: u32, concurrency: usize) -> Passwords {
+        Passwords { secrets, cost, permits: Arc::new(Semaphore::new(concurrency)) }
     }
 
     /// Hashes a password into the standard bcrypt string format, which etcd also reads.
     pub async fn hash(&self, password: String, salt: [u8; 16]) -> String {
         let cost = self.cost;
-        self.work(move || {
-            let parts = bcrypt::hash_with_salt(password, cost, salt);
-            parts.expect("bcrypt cost should be valid").format_for_version(bcrypt::Version::TwoA)
-        })
-        .await
+        let secrets = self.secrets.clone();
+        self.work(move || secrets.hash_password(&password, cost, salt)).await
     }
 
     /// Whether `password` matches `hash`. An empty or malformed hash matches no password.
@@ -36,10 +34,11 @@ impl Passwords {
         let hash = String::from_utf8_lossy(hash).into_owned();
         // A well-formed bcrypt hash with our cost: 22 characters of salt and 31 of digest.
         let dummy = format!("$2a${:02}${}", self.cost, ".".repeat(53));
+        let secrets = self.secrets.clone();
         self.work(move || {
-            bcrypt::verify(&password, &hash).unwrap_or_else(|_| {
+            secrets.verify_password(&password, &hash).unwrap_or_else(|| {
                 // Take as long as for a valid hash, so that the timing reveals nothing.
-                std::hint::black_box(bcrypt::verify(&password, &dummy).is_ok());
+                std::hint::black_box(secrets.verify_password(&password, &dummy));
                 false
             })
         })
@@ -63,10 +62,11 @@ impl Passwords {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::SystemSecrets;
 
     #[tokio::test]
     async fn hash_matches_only_correct_password() {
-        let passwords = Passwords::new(4, 1);
+        let passwords = Passwords::new(Arc::new(SystemSecrets), 4, 1);
         let hash = passwords.hash("secret".into(), [7; 16]).await;
         assert!(hash.starts_with("$2a$04$"), "{hash}");
         assert!(passwords.verify("secret".into(), hash.as_bytes()).await);
@@ -83,7 +83,7 @@ mod tests {
         let clock = crate::clock::RealClock::new();
         let now = || crate::clock::Clock::now(&clock);
         let begin = now();
-        assert!(!Passwords::new(10, 1).verify(String::new(), b"").await);
+        assert!(!Passwords::new(Arc::new(SystemSecrets), 10, 1).verify(String::new(), b"").await);
         // With cost 10, bcrypt takes tens of milliseconds, whereas an early return would not.
         assert!(now() - begin > std::time::Duration::from_millis(10));
     }

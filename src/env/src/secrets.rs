@@ -1,17 +1,28 @@
-//! Cryptographically secure randomness for tokens and password salts.
+//! Cryptographically secure randomness for tokens and password salts, and the password hash.
 //!
-//! These bytes are not derived from `Env::seed`, which has only 64 bits and also generates values
-//! that clients can see, such as lease IDs.
+//! The random bytes are not derived from `Env::seed`, which has only 64 bits and also generates
+//! values that clients can see, such as lease IDs.
 
 use crate::clock::{Clock, RealClock};
 use rand::rngs::{OsRng, StdRng};
 use rand::{RngCore, SeedableRng, TryRngCore};
 use std::sync::Mutex;
 
-/// A source of secret bytes.
+/// A source of secret bytes and password hashes. Only the simulator replaces bcrypt.
 pub trait Secrets: Send + Sync {
     /// Fills `bytes` with random data.
     fn fill(&self, bytes: &mut [u8]);
+
+    /// Hashes a password into the standard bcrypt string format. This blocks; see `Passwords`.
+    fn hash_password(&self, password: &str, cost: u32, salt: [u8; 16]) -> String {
+        let parts = bcrypt::hash_with_salt(password, cost, salt);
+        parts.expect("bcrypt cost should be valid").format_for_version(bcrypt::Version::TwoA)
+    }
+
+    /// Whether `password` matches `hash`, or `None` if the hash is malformed. This blocks.
+    fn verify_password(&self, password: &str, hash: &str) -> Option<bool> {
+        bcrypt::verify(password, hash).ok()
+    }
 }
 
 /// The operating system's random number generator.
@@ -35,7 +46,7 @@ fn expand(mut seed: [u8; 32], nonce: u64, bytes: &mut [u8]) {
     StdRng::from_seed(seed).fill_bytes(bytes);
 }
 
-/// A deterministic generator for the simulator and tests.
+/// A deterministic generator for tests.
 pub struct SeededSecrets(Mutex<StdRng>);
 
 impl SeededSecrets {

@@ -23,7 +23,7 @@ use crate::startup::server_config::ServerConfig;
 use crate::state::Writer;
 use detcd_config::settings::Automation;
 use detcd_env::Threshold;
-use detcd_env::{Env, Passwords, RateLimiter, wakeups};
+use detcd_env::{Env, Passwords, RateLimiter, Secrets, wakeups};
 use detcd_raft::{Config, RaftCore};
 use detcd_state::membership::{Members, cluster_id};
 use detcd_state::watch::HubOptions;
@@ -197,11 +197,11 @@ impl ServerConfig {
         }
     }
 
-    fn authenticator(&self) -> Authenticator {
+    fn authenticator(&self, secrets: Arc<dyn Secrets>) -> Authenticator {
         Authenticator {
             tokens: Tokens::new(Duration::from_secs(self.flags.auth_token_ttl)),
             signer: self.signer.clone(),
-            passwords: Passwords::new(self.bcrypt_cost, self.limits.concurrent_logins()),
+            passwords: Passwords::new(secrets, self.bcrypt_cost, self.limits.concurrent_logins()),
             changes: Default::default(),
         }
     }

@@ -11,14 +11,13 @@ use crate::history::{Call, Context, Entry, History, Limits};
 use crate::model::callers::identify;
 use crate::model::validation;
 use crate::model::validation::as_op;
-use crate::model::{
-    Expected, Identity, LoggedWrite, Model, State, flatten, is_hash_of, is_local, needs_space,
-};
+use crate::model::{Expected, Identity, LoggedWrite, Model, State, flatten, is_local, needs_space};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmType, TxnResponse, request_op, response_op};
 use detcd_proto::{Error, raftpb, to_status};
 use prost::Message;
+use sim_machine::secrets::is_hash_of;
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Code;
 

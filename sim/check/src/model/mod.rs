@@ -17,6 +17,7 @@ use detcd_proto::raftpb::request::Op;
 use detcd_proto::v3electionpb::{ProclaimRequest, ResignRequest};
 use detcd_proto::{Error, raftpb};
 use kv_model::{Keys, Revisions};
+use sim_machine::secrets::is_hash_of;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -613,11 +614,6 @@ fn authenticate(auth: &Users, login: &AuthenticateRequest) -> Result<Response, E
     let hash = user.password.as_ref().ok_or(Error::NoPasswordUser)?;
     require(is_hash_of(hash, &login.password), Error::AuthFailed)?;
     Ok(Response::Authenticate(Default::default()))
-}
-
-/// Whether `hash` is a bcrypt hash of `password`. A malformed hash matches nothing.
-pub(crate) fn is_hash_of(hash: &str, password: &str) -> bool {
-    bcrypt::verify(password, hash).unwrap_or(false)
 }
 
 /// Lists, activates or deactivates alarms. `raised` holds alarm types with member IDs.

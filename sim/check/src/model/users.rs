@@ -14,7 +14,7 @@ type Permissions = BTreeMap<(Bytes, Bytes), i32>;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct User {
-    /// Its bcrypt hash; `None` for a user without a password.
+    /// Its password hash; `None` for a user without a password.
     pub password: Option<String>,
     pub roles: BTreeSet<String>,
 }

@@ -12,7 +12,7 @@ use detcd_daemon::{self as daemon, Host, HostError, Logs, Ports};
 use detcd_env::locks::Mutex;
 use detcd_env::log::{Lines, MemOutput};
 use detcd_env::recorder::{NoRecorder, Tee};
-use detcd_env::{Clock, Env, MemDisk, ProcessSignal, ProcessSignals, SeededSecrets};
+use detcd_env::{Clock, Env, MemDisk, ProcessSignal, ProcessSignals};
 use detcd_net::{Connect, Listen, Route};
 use detcd_proto::{Channel, HttpService};
 use detcd_server::{
@@ -22,6 +22,7 @@ use detcd_server::{
 use futures::future::BoxFuture;
 use madsim::runtime::NodeHandle;
 use madsim::task::NodeId;
+use sim_machine::secrets::SimSecrets;
 use sim_plan::options::Options;
 use sim_plan::settings::{self, CONFIG_FILE, CommandLine, Flags};
 use std::cell::RefCell;
@@ -64,7 +65,7 @@ pub struct Machine {
 
 /// The environment of a process whose events no checker sees.
 pub fn unobserved(clock: Arc<dyn Clock>, disk: MemDisk, seed: u64) -> Env {
-    let secrets = Arc::new(SeededSecrets::new(!seed));
+    let secrets = Arc::new(SimSecrets::new(!seed));
     Env { clock, disk: Arc::new(disk), seed, secrets, recorder: Arc::new(NoRecorder) }
 }
 

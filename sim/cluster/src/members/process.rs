@@ -10,7 +10,7 @@ use crate::network::host_names::{peer_ports, peer_urls};
 use crate::network::resets::{ResettablePeer, TrafficFaults};
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::log::MemOutput;
-use detcd_env::{Env, ProcessSignal, SeededSecrets};
+use detcd_env::{Env, ProcessSignal};
 use detcd_server::{Handle as ServerHandle, StartError, StopReason};
 use detcd_state::apply::operations::FEATURE_VERSION;
 use detcd_storage::LOST_ENTRIES;
@@ -21,6 +21,7 @@ use sim_machine::clock::SimClock;
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskCounters;
 use sim_machine::random::SimRng;
+use sim_machine::secrets::SimSecrets;
 use sim_machine::time::{MILLISECOND, Nanos};
 use sim_plan::Plan;
 use sim_plan::options::Options;
@@ -252,7 +253,7 @@ impl Slot {
             clock: Arc::new(self.clock.clone()),
             disk: Arc::new(self.disk.clone()),
             seed,
-            secrets: Arc::new(SeededSecrets::new(!seed)),
+            secrets: Arc::new(SimSecrets::new(!seed)),
             recorder: self.event_log.recorder(self.member, self.disk.clone(), seed),
         };
 

@@ -2,7 +2,7 @@
 
 use super::observer::Observer;
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_env::{Env, ProcessSignal, SeededSecrets};
+use detcd_env::{Env, ProcessSignal};
 use detcd_server::{Kubernetes, KubernetesError};
 use futures::future::BoxFuture;
 use madsim::net::NetSim;
@@ -17,6 +17,7 @@ use sim_cluster::network::host_names::{pod_name, pod_url};
 use sim_machine::clock::SimClock;
 use sim_machine::disk::SimDisk;
 use sim_machine::random::SimRng;
+use sim_machine::secrets::SimSecrets;
 use sim_machine::time::{Nanos, SECOND};
 use sim_machine::timer::sleep;
 use sim_plan::Plan;
@@ -294,7 +295,7 @@ impl StatefulSet {
             clock: Arc::new(SimClock::new(EPOCH + Duration::from_nanos(self.event_log.now()))),
             disk: Arc::new(self.pods[pod].volume.clone()),
             seed,
-            secrets: Arc::new(SeededSecrets::new(!seed)),
+            secrets: Arc::new(SimSecrets::new(!seed)),
             recorder: self.observer.recorder(pod),
         };
 

@@ -1,8 +1,8 @@
 //! Starts the store fuzzer's member and records its log in the history.
 
+use detcd_env::Env;
 use detcd_env::locks::Mutex;
 use detcd_env::recorder::{Event, Recorder};
-use detcd_env::{Env, SeededSecrets};
 use detcd_proto::raftpb;
 use detcd_server::{Handle, Server, ServerConfig, StartError, StopReason};
 use madsim::runtime::NodeHandle;
@@ -14,6 +14,7 @@ use sim_cluster::members::cluster::EPOCH;
 use sim_machine::clock::SimClock;
 use sim_machine::directories::DATA_DIR;
 use sim_machine::disk::SimDisk;
+use sim_machine::secrets::SimSecrets;
 use sim_machine::timer::timeout;
 use sim_plan::{Plan, settings};
 use std::collections::BTreeMap;
@@ -89,7 +90,7 @@ impl Process {
             clock: Arc::new(clock),
             disk: Arc::new(disk.clone()),
             seed,
-            secrets: Arc::new(SeededSecrets::new(seed)),
+            secrets: Arc::new(SimSecrets::new(seed)),
             recorder,
         };
 

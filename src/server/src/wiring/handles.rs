@@ -90,7 +90,7 @@ impl Handles {
         let status = Arc::new(RaftStatus::new(settings.clone(), state.clone()));
         let lifecycle = Arc::new(Lifecycle::new(conditions, metrics.clone(), recorder.clone()));
 
-        let authenticator = Arc::new(config.authenticator());
+        let authenticator = Arc::new(config.authenticator(env.secrets.clone()));
         files.limit_cache(config.limits.memory().cache_bytes());
         let admission = Admission::new(&config.limits, clock.clone());
         let hub = Hub::new(config.hub_options(env.seed), state.revision());
