@@ -17,7 +17,7 @@ const PROTOS: [&str; 6] = [
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed={ROOT}");
-    let descriptors = protox::compile(PROTOS, [ROOT])?;
+    let mut descriptors = protox::compile(PROTOS, [ROOT])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     let path = out.join("descriptors.bin");
     fs::write(&path, descriptors.encode_to_vec())?;
@@ -30,6 +30,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(["."])
         .compile_protos(&PROTOS, &[ROOT])?;
     use_own_channel(&out.join("sim"))?;
+
+    // Only the generated code needs the comments, and every member decodes this file at startup.
+    descriptors.file.iter_mut().for_each(|file| file.source_code_info = None);
+    fs::write(&path, descriptors.encode_to_vec())?;
 
     // `field_count.rs` needs the nested and repeated fields of every message.
     let mut layouts = String::new();

@@ -23,11 +23,6 @@ mod trace_checks;
 mod trace_options;
 mod what_if;
 
-// Runs make many small allocations, at which mimalloc is fast. The choice of the allocator can't
-// change a run, because no address is ever hashed or compared.
-#[global_allocator]
-static ALLOCATOR: sim_machine::heap::CountingAllocator = sim_machine::heap::CountingAllocator;
-
 /// Runs `cargo sim` with the arguments of this process.
 pub fn main() -> std::process::ExitCode {
     // Traces are long, and people pipe them into `head`. End quietly then, as other tools do.
