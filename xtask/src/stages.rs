@@ -23,6 +23,13 @@ pub(crate) const CI: &[Stage] = &[
     }),
     // The README's command, as a user types it.
     stage("tests", 75, |sh| Ok(cmd!(sh, "cargo test").env_remove("RUST_TEST_THREADS").run()?)),
+    // The simulator's checks that rarely find a bug, and therefore are not part of `cargo test`.
+    stage("simulation", 20, |sh| {
+        cmd!(sh, "cargo sim known-outages").run()?;
+        cmd!(sh, "cargo sim diagnosis --first 0 --seeds 40").run()?;
+        // Unlike the seeds in `cargo test`, these write many keys and large values.
+        Ok(cmd!(sh, "cargo sim run --mode store --first 500 --seeds 500").run()?)
+    }),
     stage("cluster", 40, |sh| Ok(cmd!(sh, "cargo test --test cluster").run()?)),
     stage("load", 10, |sh| Ok(cmd!(sh, "cargo test --package=load").run()?)),
     stage("selection", 15, selection::check),

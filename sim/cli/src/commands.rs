@@ -22,9 +22,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 /// The number of runs of the store fuzzer in `cargo test`.
-const TEST_STORE_SEEDS: u64 = 1_000;
-/// The number of outages on which `cargo test` scores the diagnosis.
-const TEST_OUTAGES: u64 = 40;
+const TEST_STORE_SEEDS: u64 = 500;
 /// Default seed count for other commands when neither a count nor a time limit is given.
 const DEFAULT_SEEDS: u64 = 1_000;
 /// Range for a deep search's random first seed. It lies above hand-typed seeds, and is wide enough
@@ -33,12 +31,13 @@ const FRESH_SEEDS: Range<u64> = (1 << 32)..(1 << 48);
 /// The hashes of the traces of a few seeds.
 const TRACE_HASHES: &str = "sim/trace-hashes.toml";
 /// The commands that `--help` lists separately, because only work on detcd itself needs them.
-const MAINTAINER_COMMANDS: [&str; 9] = [
+const MAINTAINER_COMMANDS: [&str; 10] = [
     "test",
     "search",
     "twice",
     "hashes",
     "diagnosis",
+    "known-outages",
     "histories",
     "raft-fuzz",
     "aging",
@@ -128,6 +127,8 @@ enum Command {
         #[arg(long, value_parser = clap::value_parser!(u64).range(..FRESH_SEEDS.end))]
         first: Option<u64>,
     },
+    /// Check that the known outages end as the manual says
+    KnownOutages,
     /// Shrink a failing plan
     Shrink(Source),
     /// Verify the trace hashes in a file (REWRITE=1 updates them)
@@ -340,8 +341,9 @@ fn execute(command: Command) -> Result<()> {
         }
         Command::Diagnosis { seeds, first } => {
             let first = first.unwrap_or_else(fresh_seed);
-            score::run(first..first + seeds, /* jobs */ 0, score::Output::Full)?;
+            score::run(first..first + seeds)?;
         }
+        Command::KnownOutages => known_outages::check()?,
         Command::Shrink(source) => {
             let shrunk = incident::shrink_failure(&source.incident()?.plan)?;
             eprintln!("# {:?}, after {} runs", shrunk.guarantee, shrunk.runs);
@@ -499,8 +501,6 @@ fn run_fixed_tests(plans: Plans, jobs: usize) -> Result<()> {
     incident::check_no_leader_incidents(Path::new(INCIDENTS))?;
     what_if::check_five_members()?;
     what_if::check_total_partition()?;
-    known_outages::check()?;
-    score::run(0..TEST_OUTAGES, jobs, score::Output::Summary)?;
 
     println!("fuzzing Raft with {} seeds", raft::TEST_SEEDS);
     fuzz_raft(&Seeds { count: Some(raft::TEST_SEEDS), first: 0, minutes: None }, jobs)?;

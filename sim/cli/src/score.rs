@@ -12,26 +12,18 @@ use std::ops::Range;
 const CORRECT_PERCENT_MIN: f64 = 95.0;
 const MOMENTS: [&str; 2] = ["during", "after"];
 
-/// How much [`run`] prints.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Output {
-    /// One line.
-    Summary,
-    /// The score as Markdown, and each wrong diagnosis on stderr.
-    Full,
-}
-
-/// Scores the diagnoses of the outages generated from `seeds`.
+/// Scores the diagnoses of the outages generated from `seeds`. Prints the score as Markdown,
+/// and each wrong diagnosis on stderr.
 ///
 /// # Errors
 /// Returns an error if too few diagnoses are correct, a wrong cause was reported as certain, or a
 /// run panicked.
-pub(crate) fn run(seeds: Range<u64>, jobs: usize, output: Output) -> Result<()> {
+pub(crate) fn run(seeds: Range<u64>) -> Result<()> {
     let all: Vec<u64> = seeds.clone().collect();
     let queue = WorkQueue::new(&all);
-    let results = threads::run(jobs, || {
+    let results = threads::run(/* jobs */ 0, || {
         let seeds = std::iter::from_fn(|| queue.pop().copied());
-        seeds.map(|seed| run_seed(seed, output)).collect::<Vec<_>>()
+        seeds.map(run_seed).collect::<Vec<_>>()
     });
 
     let mut scores = [Score::default(), Score::default()];
@@ -41,17 +33,8 @@ pub(crate) fn run(seeds: Range<u64>, jobs: usize, output: Output) -> Result<()> 
         }
     }
 
-    let command = format!("`cargo sim diagnosis --seeds {} --first {}`", all.len(), seeds.start);
-    match output {
-        Output::Summary => {
-            let [during, after] = scores.each_ref().map(|it| share(it.correct, it.diagnoses));
-            println!("{command}: {during} correct during the faults, {after} after them");
-        }
-        Output::Full => {
-            println!("{command}:\n");
-            print_tables(&scores);
-        }
-    }
+    println!("`cargo sim diagnosis --seeds {} --first {}`:\n", all.len(), seeds.start);
+    print_tables(&scores);
 
     for score in scores {
         ensure!(score.wrong_and_certain == 0, "a wrong cause was stated as certain");
@@ -61,14 +44,14 @@ pub(crate) fn run(seeds: Range<u64>, jobs: usize, output: Output) -> Result<()> 
     Ok(())
 }
 
-fn run_seed(seed: u64, output: Output) -> Result<[Assessment; 2]> {
+fn run_seed(seed: u64) -> Result<[Assessment; 2]> {
     let outage = Outage::generate(seed);
     let faults = outage.faults.clone();
     let verdicts = run::isolated(seed, move || assess(&outage, &run::runner::examine(&outage)));
     let verdicts = verdicts.with_context(|| format!("seed {seed}"))?;
 
     for (moment, verdict) in MOMENTS.iter().zip(&verdicts) {
-        if output == Output::Full && !verdict.is_correct() {
+        if !verdict.is_correct() {
             eprintln!("seed {seed}, {moment}:\n  {faults:?}\n  {verdict:?}");
         }
     }

@@ -288,7 +288,7 @@ fn run_all_clean(args: &Args) -> Result<Vec<CleanRun>> {
         plans.push((format!("seed-{seed}"), Case::Plan(Box::new(Plans::default().generate(seed)))));
     }
     // The same proportion as in `cargo test`.
-    for seed in 0..args.seeds / 2 {
+    for seed in 0..args.seeds / 4 {
         plans.push((format!("store-{seed}"), Case::Plan(Box::new(Plans::STORE.generate(seed)))));
     }
     for first in (0..args.raft_seeds).step_by(RAFT_BATCH_SEEDS as usize) {
