@@ -2,7 +2,6 @@
 //!
 //! Keys, lease IDs and names come from small sets, so that requests often conflict.
 
-use crate::api::check::UNIQUE;
 use crate::history::calls::Request;
 use crate::history::requests;
 use crate::model::validation::as_op;
@@ -10,6 +9,7 @@ use bytes::Bytes;
 use detcd_proto::authpb::permission::Type::{self, Read, Readwrite, Write};
 use detcd_proto::authpb::{Permission, UserAddOptions};
 use detcd_proto::etcdserverpb::compare::TargetUnion;
+use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_proto::etcdserverpb::*;
 use sim_machine::random::SimRng;
@@ -19,9 +19,20 @@ use std::collections::{BTreeSet, VecDeque};
 pub const ROOT: &str = "root";
 pub const USERS: [&str; 2] = ["ann", "bob"];
 pub const PASSWORDS: [&str; 2] = ["first secret", "second secret"];
+/// The prefix of generated values. No two requests put the same value with this prefix.
+pub(crate) const UNIQUE: &str = "unique-";
 /// The ID of a member that never exists.
 pub const NO_MEMBER: u64 = 7;
 const ROLES: [&str; 3] = ["ann's", "bob's", "third"];
+/// The roles that all users share with `Workload::many_roles`, each with its only permission. The
+/// first two ranges are adjacent, so some requests need both roles.
+pub(crate) const SHARED_ROLES: [(&str, Type, &str, &str); 5] = [
+    ("low", Read, "a/", "a/2"),
+    ("high", Read, "a/2", "a0"),
+    ("one key", Readwrite, "b/0", ""),
+    ("writer", Write, "c/", "c0"),
+    ("rest", Read, "d", "\0"),
+];
 
 /// Generates the requests of one client.
 pub struct Generator {
@@ -32,6 +43,7 @@ pub struct Generator {
     /// The number of keys below each of the prefixes `a/`, `b/` and `c/`.
     keys: u64,
     has_users: bool,
+    has_many_roles: bool,
     /// The weights of the common requests in `request`.
     mix: Weights,
     weights: KindWeights,
@@ -151,6 +163,17 @@ pub fn set_up_users() -> Vec<Request> {
     requests
 }
 
+/// The requests that add the shared roles, and grant them to both users.
+pub fn set_up_shared_roles() -> Vec<Request> {
+    let mut requests = Vec::new();
+    for (role, kind, key, range_end) in SHARED_ROLES {
+        requests.push(Request::RoleAdd(AuthRoleAddRequest { name: role.into() }));
+        requests.push(grant(role, kind, key, range_end));
+        requests.extend(USERS.map(|user| grant_role(user, role)));
+    }
+    requests
+}
+
 /// A revocation of a user's access, and the requests that restore it.
 pub struct Revocation {
     pub user: &'static str,
@@ -158,6 +181,8 @@ pub struct Revocation {
     /// `revoke` removes.
     pub grants: Vec<Request>,
     pub revoke: Request,
+    /// Requests to send while `revoke` is in flight. They reuse the name that it deletes.
+    pub reuse: Vec<Request>,
 }
 
 fn change_password(name: &str, password: &str) -> Request {
@@ -178,6 +203,7 @@ impl Generator {
             keys: workload.keys.div_ceil(3),
             mix: workload.weights.clone(),
             has_users: workload.users,
+            has_many_roles: workload.many_roles,
             weights: KindWeights::generate(seed, workload.users),
             feature_rates: FeatureRates::generate(seed),
             large_values_per_mille: workload.large_values_per_mille,
@@ -191,7 +217,7 @@ impl Generator {
     /// Generates the next request according to the workload's weights: either a common KV request
     /// or an arbitrary API request.
     pub fn request(&mut self) -> Request {
-        if self.queued.is_empty() && self.is_chosen(self.reuse_per_mille) {
+        if self.queued.is_empty() && self.reuses() {
             self.queued = self.reuse_sequence().into();
         }
         if let Some(request) = self.queued.pop_front() {
@@ -226,6 +252,11 @@ impl Generator {
         per_mille > 0 && self.rng.chance(per_mille)
     }
 
+    /// Decides whether the client reuses a name or an ID at this opportunity.
+    pub fn reuses(&mut self) -> bool {
+        self.is_chosen(self.reuse_per_mille)
+    }
+
     /// Requests that delete a key, lease, user or role, create it again, and read it. The new one
     /// must inherit nothing from the old one.
     fn reuse_sequence(&mut self) -> Vec<Request> {
@@ -240,6 +271,7 @@ impl Generator {
                 requests::compact(self.revision),
                 requests::put(key.clone(), self.value()),
                 requests::get(key),
+                self.first_or_last_created(),
             ],
             1 => {
                 let id = self.lease();
@@ -265,6 +297,26 @@ impl Generator {
                 grant_role(user, role),
             ],
         }
+    }
+
+    /// Reads the oldest or the newest key of a range, as locks do. Members cache the creation order
+    /// of a few such ranges. Half of these reads follow a put in a transaction, as with a lock.
+    fn first_or_last_created(&mut self) -> Request {
+        let read = Request::Range(RangeRequest {
+            key: self.valid_key(),
+            range_end: "d".into(),
+            limit: 1,
+            sort_order: (*self.rng.pick(&[SortOrder::Ascend, SortOrder::Descend])).into(),
+            sort_target: SortTarget::Create.into(),
+            ..Default::default()
+        });
+        if self.rng.chance(500) {
+            return read;
+        }
+
+        let put = requests::put(self.valid_key(), self.value());
+        let success = [put, read].map(|request| RequestOp { request: as_op(&request) }).into();
+        Request::Txn(TxnRequest { success, ..Default::default() })
     }
 
     /// Writes a key unless it has changed lately, and reads it otherwise, as Kubernetes does.
@@ -612,8 +664,20 @@ impl Generator {
         }
         grants.push(grant_role(user, role));
 
+        // A user who has been deleted and added again has lost the shared roles.
+        if self.has_many_roles && self.rng.chance(300) {
+            grants.extend(SHARED_ROLES.map(|(shared, ..)| grant_role(user, shared)));
+        }
+
+        if self.reuses() {
+            let (revoke, reuse) = self.replacement(user, role);
+            return Revocation { user, grants, revoke, reuse };
+        }
+
+        // With many roles, only permissions are revoked, so that the token stays valid.
+        let first_kind = if self.has_many_roles { 4 } else { 0 };
         let name = user.to_string();
-        let revoke = match self.rng.below(7) {
+        let revoke = match self.rng.between(first_kind, 6) {
             0..=2 => change_password(user, PASSWORDS[1]),
             3 => Request::UserDelete(AuthUserDeleteRequest { name }),
             4 if role != ROOT => Request::RoleDelete(AuthRoleDeleteRequest { role: role.into() }),
@@ -624,29 +688,57 @@ impl Generator {
             }),
             _ => Request::UserRevokeRole(AuthUserRevokeRoleRequest { name, role: role.into() }),
         };
-        Revocation { user, grants, revoke }
+        Revocation { user, grants, revoke, reuse: Vec::new() }
+    }
+
+    /// A request that deletes the user or its role, and the requests that add another one with the
+    /// same name. The old password and the old grant must not apply to the new user or role.
+    fn replacement(&mut self, user: &str, role: &str) -> (Request, Vec<Request>) {
+        if role != ROOT && self.rng.chance(300) {
+            let add = Request::RoleAdd(AuthRoleAddRequest { name: role.into() });
+            let delete = Request::RoleDelete(AuthRoleDeleteRequest { role: role.into() });
+            return (delete, vec![add, grant(role, Readwrite, "a/", "d")]);
+        }
+
+        let login = AuthenticateRequest { name: user.into(), password: PASSWORDS[0].into() };
+        let add = Request::UserAdd(add_user(user, PASSWORDS[1]));
+        let delete = Request::UserDelete(AuthUserDeleteRequest { name: user.into() });
+        (delete, vec![add, Request::Authenticate(login), grant_role(user, role)])
+    }
+
+    /// Requests that cancel a watcher, and create a different one with the same ID.
+    pub fn watcher_replacement(&mut self) -> [RequestUnion; 2] {
+        let watch_id = 1;
+        let create = WatchCreateRequest { watch_id, ..self.watcher(watch_id) };
+        [
+            RequestUnion::CancelRequest(WatchCancelRequest { watch_id }),
+            RequestUnion::CreateRequest(create),
+        ]
     }
 
     /// The next request of a watch stream. The first one creates a watcher.
     pub fn watch_request(&mut self, is_first: bool) -> RequestUnion {
         let watch_id = self.rng.below(4) as i64;
         match self.rng.below(if is_first { 1 } else { 4 }) {
-            0 | 1 => {
-                let (key, range_end) = self.key_range();
-                RequestUnion::CreateRequest(WatchCreateRequest {
-                    key,
-                    range_end,
-                    start_revision: self.some_revision(600),
-                    progress_notify: self.rng.chance(300),
-                    // Each of NOPUT (0) and NODELETE (1) is chosen independently.
-                    filters: (0..2).filter(|_| self.rng.chance(150)).collect(),
-                    prev_kv: self.rng.chance(500),
-                    watch_id: if self.rng.chance(500) { watch_id } else { 0 },
-                    fragment: self.rng.chance(200),
-                })
-            }
+            0 | 1 => RequestUnion::CreateRequest(self.watcher(watch_id)),
             2 => RequestUnion::CancelRequest(WatchCancelRequest { watch_id }),
             _ => RequestUnion::ProgressRequest(WatchProgressRequest {}),
+        }
+    }
+
+    /// A random watcher, which either has `watch_id` or lets the member choose an ID.
+    fn watcher(&mut self, watch_id: i64) -> WatchCreateRequest {
+        let (key, range_end) = self.key_range();
+        WatchCreateRequest {
+            key,
+            range_end,
+            start_revision: self.some_revision(600),
+            progress_notify: self.rng.chance(300),
+            // Each of NOPUT (0) and NODELETE (1) is chosen independently.
+            filters: (0..2).filter(|_| self.rng.chance(150)).collect(),
+            prev_kv: self.rng.chance(500),
+            watch_id: if self.rng.chance(500) { watch_id } else { 0 },
+            fragment: self.rng.chance(200),
         }
     }
 }

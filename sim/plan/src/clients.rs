@@ -48,6 +48,8 @@ pub struct Workload {
     pub users: bool,
     /// Whether an extra client keeps revoking these users' passwords and permissions.
     pub revokes: bool,
+    /// Whether each user gets enough roles for members to cache the user's permissions.
+    pub many_roles: bool,
     /// Whether members are repeatedly made to lag, and are then sent every RPC (`runner/lagging`).
     pub lagging: bool,
     /// The interval of the fixed-rate writer that measures outages, or 0 to disable it.
@@ -58,7 +60,8 @@ pub struct Workload {
     /// The share of values that span several blocks of the WAL and of a data file.
     pub large_values_per_mille: u64,
     /// The share of requests that begin a sequence which deletes a key, lease, user or role, and
-    /// creates it again under the same name or ID.
+    /// creates it again under the same name or ID. The lease, lock, watch and revoking clients then
+    /// also reuse names and IDs while other operations on them are in flight.
     pub reuse_per_mille: u64,
     /// The mix of requests.
     pub weights: Weights,
@@ -138,6 +141,7 @@ impl Workload {
             fuzz_clients: generate_fuzz_clients(seed, mode),
             users: rng.chance(180),
             revokes: false,
+            many_roles: false,
             lagging: false,
             probe_ms: 0,
             diagnose_at_ms: None,

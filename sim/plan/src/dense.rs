@@ -73,6 +73,10 @@ impl Plan {
     /// Changes the data that the clients of a dense or store plan write: hundreds of keys, large
     /// values, or reused names and IDs. They send fewer requests, to keep the cost of the run.
     pub fn vary_data(&mut self) {
+        if self.aim_at_races() {
+            return;
+        }
+
         let mut rng = SimRng::new(self.seed, "workload/data");
         let workload = &mut self.workload;
         // The smallest quota has space only for the usual keys and values.
@@ -104,6 +108,34 @@ impl Plan {
             }
             _ => {}
         }
+    }
+
+    /// Makes half of the dense plans about leases, locks or users aim at races between requests.
+    /// Returns whether this plan is one of them.
+    fn aim_at_races(&mut self) -> bool {
+        let mut rng = SimRng::new(self.seed, "workload/races");
+        let focus = Focus::generate(self.seed);
+        let has_races = matches!(focus, Focus::Leases | Focus::Locks | Focus::Users);
+        if self.fuzzes_store || self.workload.lagging || !has_races || !rng.chance(500) {
+            return false;
+        }
+
+        // Under constant faults, a lease rarely lasts its TTL under one leader, and setting up the
+        // users takes most of the run. The faults therefore begin halfway through.
+        let begin_ms = self.duration_ms / 2;
+        self.actions
+            .retain(|it| it.at_ms >= begin_ms || matches!(it.fault, Fault::SlowSteps { .. }));
+        self.workload.operations /= 2;
+
+        // A user whose name is reused loses its roles, so a plan has only one of the two.
+        if focus == Focus::Users && rng.chance(500) {
+            self.workload.many_roles = true;
+            // Most plans lower the size of the permission cache so far that no user fits.
+            self.options.thresholds.lowered_per_mille = 300;
+        } else {
+            self.workload.reuse_per_mille = 500;
+        }
+        true
     }
 
     /// Replaces the clients with the lagging-member workload, which injects its own faults.

@@ -3,6 +3,7 @@
 use super::{headers, images, leases, locks, members, order, restores, staleness, watch};
 use crate::causes::conditions::Conditions;
 use crate::coverage::Coverage;
+use crate::generator::{SHARED_ROLES, UNIQUE};
 use crate::guarantee::{DETAILS, Guarantee, Verdict, Violation, ensure, fail};
 use crate::history::calls::{Request, Response};
 use crate::history::rejections::rejection;
@@ -21,8 +22,6 @@ use sim_machine::secrets::is_hash_of;
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Code;
 
-/// The prefix of generated values. No two requests put the same value with this prefix.
-pub(crate) const UNIQUE: &str = "unique-";
 /// Maximum overhead of a log entry over its request.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
@@ -56,6 +55,7 @@ pub fn check(
             .check_call(call)
             .map_err(|finding| call.violation(finding.guarantee, &finding.reason))?;
         members::check(history, call)?;
+        record_coverage(&model, call, coverage);
 
         if call.has_definite_outcome() {
             coverage.mark_exercised(Guarantee::ApiModel);
@@ -95,6 +95,26 @@ pub(crate) fn is_predicted_by_model(call: &Call, limits: &Limits) -> bool {
         || is_too_large
         || (call.request.is_lock_or_election() && locks::is_rejection(text))
         || invalid.any(|error| is_error(text, error))
+}
+
+/// Records the coverage points that depend on the model's states during a call.
+fn record_coverage(model: &Model, call: &Call, coverage: &mut Coverage) {
+    let states = model.states_since(call.context.window.first, &call.context);
+    let first = &states[0];
+
+    if let Identity::User(name) = identify(first, &call.context)
+        && first.auth.users.get(name).is_some_and(|user| user.roles.len() >= SHARED_ROLES.len())
+        && call.error().and_then(rejection) == Some(Error::PermissionDenied)
+    {
+        coverage.reach("user with many roles denied");
+    }
+
+    if let Request::Authenticate(login) = &call.request {
+        let exists = |state: &State| state.auth.users.contains_key(&login.name);
+        if exists(first) && states.last().is_some_and(exists) && !states.iter().all(exists) {
+            coverage.reach("user name reused during a login");
+        }
+    }
 }
 
 /// Applies the log to a new model. Fails if a member reported another revision for an entry.

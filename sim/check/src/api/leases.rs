@@ -64,8 +64,23 @@ pub(super) fn check(
         check_saved_ttls(history, lease)?;
         check_not_late(history, conditions, lease, coverage)?;
         check_remaining_ttl(history, conditions, lease)?;
+
+        if has_expiry_after(history, lease, next_grant) {
+            coverage.reach("lease ID reused during an expiry");
+        }
     }
     Ok(())
+}
+
+/// Whether the log has an expiry of this lease at or after `index`.
+fn has_expiry_after(history: &History, lease: &Lease, index: u64) -> bool {
+    history.entries.range(index..).any(|(_, entry)| {
+        matches!(
+            &entry.request,
+            Some(raftpb::Request { op: Some(Op::LeaseExpire(expiry)), .. })
+                if expiry.granted_at.contains(&lease.granted)
+        )
+    })
 }
 
 /// All leases that the log has granted, in order.

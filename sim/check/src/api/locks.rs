@@ -45,6 +45,9 @@ pub(super) fn check(
         if call.response().is_some() {
             coverage.mark_exercised(Guarantee::LockFencing);
         }
+        if checker.has_lost_key_to_another_call(call) {
+            coverage.reach("lock key reused during a wait");
+        }
     }
 
     for announcements in &history.observed {
@@ -85,6 +88,14 @@ impl Checker<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Whether a Lock call was rejected, although a key with its name existed when it returned.
+    fn has_lost_key_to_another_call(&self, call: &Call) -> bool {
+        let Request::Lock(lock) = &call.request else { return false };
+        let newest = self.states(call).last().map_or(0, |state| state.revisions.newest);
+        call.error().is_some_and(is_rejection)
+            && self.get(&queue_key(&lock.name, lock.lease), newest).is_some()
     }
 
     /// The key of a leader at a revision, unless it was deleted or recreated.

@@ -74,6 +74,13 @@ pub(super) fn check(
         }
     }
 
+    for [(_, first), (_, second)] in responses.array_windows() {
+        let is_replaced = first.canceled && second.created && !second.canceled;
+        if is_replaced && first.watch_id == second.watch_id {
+            coverage.reach("watch ID reused");
+        }
+    }
+
     // If no fault affected the member when the stream was closed, it must have sent everything
     // that was committed or requested one response time earlier.
     let Some(closed) = context.returned_at else { return Ok(()) };
@@ -333,7 +340,9 @@ impl<'a> Checker<'a> {
         let is_justified = if compact_revision != 0 {
             watcher.next_revision < compact_revision && compact_revision <= self.compacted()
         } else if response.cancel_reason.is_empty() {
-            self.stream.requests.iter().any(|(_, request)| cancels(request, response.watch_id))
+            // An earlier cancel request was for another watcher with the same ID.
+            let later = &self.stream.requests[watcher.first_later_request..];
+            later.iter().any(|(_, request)| cancels(request, response.watch_id))
         } else {
             self.may_deny(watcher.request, &response.cancel_reason)
         };

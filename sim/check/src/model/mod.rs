@@ -69,7 +69,7 @@ impl Access {
 }
 
 /// The key that represents the holder of `lease` in the queue of a lock or an election.
-pub(crate) fn queue_key(name: &[u8], lease: i64) -> Bytes {
+pub fn queue_key(name: &[u8], lease: i64) -> Bytes {
     let sign = if lease < 0 { "-" } else { "" };
     [name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
 }

@@ -167,6 +167,19 @@ impl Caller {
         cluster.add_task(tokio::spawn(async move { drop(self.call(member, request).await) }));
     }
 
+    /// Makes calls in the background, each up to 2 ms after the previous one. They overlap, but
+    /// usually reach the log in order.
+    pub(crate) fn pipeline(&mut self, member: usize, requests: Vec<Request>) {
+        let mut caller = self.share(member);
+        self.cluster.add_task(tokio::spawn(async move {
+            for request in requests {
+                if caller.pause(0..=2).await {
+                    caller.share(member).send(member, request);
+                }
+            }
+        }));
+    }
+
     /// A handle for a concurrent request by this client, which fails if `member` has no leader.
     pub(crate) fn requiring_leader(&mut self, member: usize) -> Caller {
         let channels = [(member, self.channel(member))].into();

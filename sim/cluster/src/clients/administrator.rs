@@ -23,7 +23,7 @@ pub(super) async fn run(mut root: Caller) {
 
 /// Grants access, lets the user authenticate and watch, and then revokes it.
 async fn grant_and_revoke(root: &mut Caller) {
-    let Revocation { user: name, grants, revoke } = root.generator.revocation();
+    let Revocation { user: name, grants, revoke, reuse } = root.generator.revocation();
     for request in grants {
         // Most of these are rejected, because the user or the role still exists.
         call_leader(root, request).await;
@@ -39,13 +39,27 @@ async fn grant_and_revoke(root: &mut Caller) {
     let member = lagging_member(&mut user);
     cluster.add_task(tokio::spawn(watcher::run_random_stream(user.fork(), member)));
     root.pause(0..=50).await;
+    write_with_many_roles(&mut user).await;
 
     // Race a login against the revocation, and then keep using the old token.
     cluster.add_task(tokio::spawn(log_in_concurrently(user.fork(), name)));
+    if !reuse.is_empty() {
+        root.pipeline(cluster.resolve(Target::Leader), reuse);
+    }
     if call_leader(root, revoke).await {
         root.event_log().reach("access revoked from an authenticated user");
     }
+    write_with_many_roles(&mut user).await;
     cluster.add_task(tokio::spawn(send_requests(user)));
+}
+
+/// Writes a key that no shared role permits. Before a revocation, this fills the permission cache
+/// of every member. Afterwards, it reveals a stale entry before the next change discards it.
+async fn write_with_many_roles(user: &mut Caller) {
+    if user.cluster.plan().workload.many_roles {
+        let leader = user.cluster.resolve(Target::Leader);
+        drop(user.put(leader, "c1").await);
+    }
 }
 
 /// Returns whether the request has succeeded.

@@ -7,7 +7,7 @@ use super::watcher;
 use crate::caller::{Caller, Login};
 use detcd_proto::Error;
 use detcd_proto::etcdserverpb::MemberRemoveRequest;
-use sim_check::generator::{NO_MEMBER, PASSWORDS, USERS, set_up_users};
+use sim_check::generator::{NO_MEMBER, PASSWORDS, USERS, set_up_shared_roles, set_up_users};
 use sim_check::history::calls::{Request, Response};
 use sim_check::history::rejections::rejection;
 use sim_plan::fault::Fault;
@@ -66,14 +66,8 @@ async fn enable_authentication(caller: &mut Caller) {
         if matches!(request, Request::AuthEnable(_)) && caller.rng.chance(500) {
             caller.cluster.stall_syncs(lagging, LAG);
         }
-
-        // Retry until the request succeeds, or is rejected for a reason that the model knows.
-        while let Err(status) = caller.call_any(request.clone()).await
-            && rejection(status.message()).is_none()
-        {
-            if !caller.pause(50..=50).await {
-                return;
-            }
+        if !call_until_decided(caller, request).await {
+            return;
         }
     }
 
@@ -82,6 +76,27 @@ async fn enable_authentication(caller: &mut Caller) {
     let mut anonymous = caller.fork();
     anonymous.login = Login::Own(None);
     anonymous.send(lagging, Request::MemberRemove(MemberRemoveRequest { id: NO_MEMBER }));
+
+    if caller.cluster.plan().workload.many_roles {
+        for request in set_up_shared_roles() {
+            if !call_until_decided(caller, request).await {
+                return;
+            }
+        }
+    }
+}
+
+/// Retries until the request succeeds, or is rejected for a reason that the model knows. Returns
+/// false if the client must stop first.
+async fn call_until_decided(caller: &mut Caller, request: Request) -> bool {
+    while let Err(status) = caller.call_any(request.clone()).await
+        && rejection(status.message()).is_none()
+    {
+        if !caller.pause(50..=50).await {
+            return false;
+        }
+    }
+    true
 }
 
 impl Client {

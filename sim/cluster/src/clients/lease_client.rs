@@ -4,12 +4,19 @@
 use crate::caller::{Caller, with_metadata};
 use crate::network::addresses::channel;
 use detcd_proto::etcdserverpb::lease_client::LeaseClient;
-use detcd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest};
+use detcd_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest,
+};
 use sim_check::history::Context;
 use sim_check::history::calls::{Request, Response};
 use sim_check::history::requests;
+use sim_plan::fault::Target;
+use std::time::Duration;
 use tokio::sync::mpsc;
 use tonic::Status;
+
+/// How long the leader's disk stalls while a lease is replaced.
+const APPLY_DELAY: Duration = Duration::from_millis(80);
 
 /// A long-lived keep-alive stream.
 struct KeepAliveStream {
@@ -37,6 +44,10 @@ async fn hold(caller: &mut Caller) {
     let (id, ttl) = *caller.rng.pick(&[(0, 1), (0, 1), (0, 2), (0, 4), (2, 1), (3, 2)]);
     let member = caller.random_member();
     let Some((id, ttl)) = caller.grant(member, id, ttl).await else { return };
+    // Longer leases rarely expire before the run ends.
+    if ttl == 1 && caller.generator.reuses() {
+        return replace_at_expiry(caller, member, id).await;
+    }
 
     let mut last_renewal = None;
     for round in 0..caller.rng.between(1, 12) {
@@ -52,14 +63,8 @@ async fn hold(caller: &mut Caller) {
             0 => renew_on_stream(caller, member, &mut last_renewal, id).await,
             1 => caller.renew(other, id).await,
             2 => {
-                let key = caller.generator.valid_key();
-                let put = PutRequest {
-                    key,
-                    value: caller.generator.value(),
-                    lease: id,
-                    ..Default::default()
-                };
-                drop(caller.call(other, Request::Put(put)).await);
+                let put = put_with_lease(caller, id);
+                drop(caller.call(other, put).await);
                 None
             }
             _ => {
@@ -79,6 +84,23 @@ async fn hold(caller: &mut Caller) {
         // A follower may have acknowledged the revocation before the leader has applied it.
         caller.renew(member, id).await;
     }
+}
+
+/// Revokes a one-second lease and grants its ID again just before it expires. The leader applies
+/// both late, and still proposes the expiry of the old lease, which must not affect the new one.
+async fn replace_at_expiry(caller: &mut Caller, member: usize, id: i64) {
+    if caller.pause(930..=980).await {
+        caller.cluster.stall_syncs(caller.cluster.resolve(Target::Leader), APPLY_DELAY);
+
+        let grant = Request::LeaseGrant(LeaseGrantRequest { id, ttl: 1 });
+        let put = put_with_lease(caller, id);
+        caller.pipeline(member, vec![requests::revoke(id), grant, put]);
+    }
+}
+
+fn put_with_lease(caller: &mut Caller, lease: i64) -> Request {
+    let key = caller.generator.valid_key();
+    Request::Put(PutRequest { key, value: caller.generator.value(), lease, ..Default::default() })
 }
 
 /// Like `Caller::renew`, but reuses the stream of the last renewal if it can.

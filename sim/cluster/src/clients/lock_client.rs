@@ -9,6 +9,7 @@ use detcd_proto::v3electionpb::election_client::ElectionClient;
 use detcd_proto::v3electionpb::*;
 use detcd_proto::v3lockpb::*;
 use sim_check::history::calls::{Request, Response};
+use sim_check::model::queue_key;
 use sim_machine::random::SimRng;
 use std::time::Duration;
 use tonic::Status;
@@ -86,6 +87,11 @@ async fn wait_in_queue(caller: &mut Caller, lease: i64, is_election: bool) -> Op
         } else {
             Request::Lock(LockRequest { name: LOCK.into(), lease })
         };
+        if is_patient && waiter.generator.reuses() {
+            let name = if is_election { ELECTION } else { LOCK };
+            let key = queue_key(name.as_bytes(), lease);
+            caller.cluster.add_task(tokio::spawn(rejoin(caller.fork(), key, request.clone())));
+        }
         if let Ok(response) = waiter.call(member, request).await {
             if attempt > 0 {
                 waiter.event_log().reach("lock acquired on a retry");
@@ -98,6 +104,15 @@ async fn wait_in_queue(caller: &mut Caller, lease: i64, is_election: bool) -> Op
         }
     }
     None
+}
+
+/// Deletes the key of a waiting call, and repeats its request. The new key has the same name but is
+/// last in the queue, so the waiting call must not take it for its own.
+async fn rejoin(mut caller: Caller, key: Bytes, request: Request) {
+    if caller.pause(50..=300).await {
+        let member = caller.random_member();
+        caller.pipeline(member, vec![Request::Unlock(UnlockRequest { key }), request]);
+    }
 }
 
 /// Holds the acquired lock with this key for up to 400 ms, and then usually unlocks it.

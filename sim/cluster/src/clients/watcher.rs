@@ -104,6 +104,13 @@ async fn listen(
             caller.generator.revision = request.start_revision;
             stream.send(caller.generator.watch_request(/* is_first */ false));
         }
+        // The old watcher may still have queued responses, or be reading history.
+        if response.watch_id == MAIN_WATCH_ID && caller.generator.reuses() {
+            caller.generator.revision = request.start_revision;
+            for request in caller.generator.watcher_replacement() {
+                stream.send(request);
+            }
+        }
         if is_slow {
             let pause_ms = caller.rng.log_between(1, 1_000);
             caller.pause(pause_ms..=pause_ms).await;

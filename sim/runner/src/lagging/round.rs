@@ -74,7 +74,7 @@ impl Round {
 
     /// Recreates the user, and picks how its access will change.
     async fn prepare_access(&mut self, root: &mut Caller, member: usize, revocation: Revocation) {
-        let Revocation { user, mut grants, revoke } = revocation;
+        let Revocation { user, mut grants, revoke, .. } = revocation;
 
         // `switch` enables or disables authentication before the lag. `access_changes` happen
         // during the lag. The last of `grants` gives the user its role.
