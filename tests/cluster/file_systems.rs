@@ -2,8 +2,10 @@
 //! them with `cargo xtask nightly faults`. File systems that cannot be mounted are skipped.
 
 use crate::binary;
-use crate::support::client::{channel, kv, leader, put, status, wait_writable, with_timeout};
-use crate::support::files::{bytes_in, checkpoint_files, is_intact};
+use crate::support::client::{
+    channel, keys_with_prefix, kv, leader, put, status, wait_writable, with_timeout,
+};
+use crate::support::files::{bytes_in, checkpoint_files, is_intact, last_segment};
 use crate::support::members::{move_leader, wait_for_log_lines, wait_for_state};
 use crate::support::space::{alarms, assert_no_space, available_bytes};
 use crate::support::timeouts::LONG_TIMEOUT;
@@ -545,4 +547,28 @@ async fn a_member_that_starts_on_a_frozen_disk_responds_to_probes() {
         drop(frozen);
         cluster.wait_ready(0, LONG_TIMEOUT).expect("member should serve after the thaw");
     }
+}
+
+#[tokio::test]
+#[ignore = "needs strace"]
+async fn one_failed_wal_read_at_startup_is_not_blamed_on_the_checkpoints() {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
+    let url = cluster.members[0].client_url.clone();
+    put(&url, "key", "value").await.unwrap();
+
+    // A graceful shutdown writes a checkpoint.
+    cluster.terminate(0).unwrap();
+    cluster.wait_exit(0, LONG_TIMEOUT).unwrap().expect("member should exit");
+
+    // With `-D`, the member keeps the process ID that the harness signals.
+    let segment = last_segment(&cluster.members[0].dir);
+    let strace = "strace -D -f -o /dev/null -e inject=preadv2:error=EIO:when=1 -P";
+    let launcher = strace.split(' ').chain(segment.to_str());
+    cluster.members[0].launcher = launcher.map(String::from).collect();
+    cluster.spawn(0).unwrap();
+
+    cluster.wait_ready(0, LONG_TIMEOUT).unwrap();
+    let log = cluster.log(0).unwrap();
+    assert!(log.contains("no required entries were lost"), "{log}");
+    assert_eq!(keys_with_prefix(&url, "key").await.len(), 1);
 }

@@ -168,7 +168,8 @@ impl StateChecker {
             tracing::error!(
                 index,
                 "cannot rebuild this member's state because no peer has a recent enough copy: \
-                 start the missing members, or restore a backup (docs/runbooks/corruption.md)"
+                 start the missing members, and restart this one in case a read error was \
+                 temporary. Restore a backup only if that fails (docs/runbooks/corruption.md)"
             );
         }
     }

@@ -233,10 +233,18 @@ async fn open(
     config: &ServerConfig,
     env: &Env,
 ) -> Result<Found, StartError> {
-    match newest_state(data_dir, votes, config, env).await {
+    let found = newest_state(data_dir, votes, config, env).await;
+
+    // An error in the WAL says nothing about the checkpoints, even if the next read succeeds.
+    let is_wal_error = matches!(
+        &found,
+        Err(StartError::Storage(StorageError::Corrupt { path, .. }))
+            if path.parent() == Some(&data_dir.wal_dir())
+    );
+    match found {
         // `--force-new-cluster` requires an intact local state.
         Err(StartError::Storage(corruption @ StorageError::Corrupt { .. }))
-            if !config.force_new_cluster =>
+            if !is_wal_error && !config.force_new_cluster =>
         {
             lost_state::open(data_dir, votes, config, env, corruption)
                 .await
