@@ -121,6 +121,13 @@ impl Session {
         while self.next_renewal().await.is_some() {}
     }
 
+    /// How long the owner of a lost session may take to stop before the lease can expire: half of
+    /// the margin after the deadline. `None` if the lease is already gone.
+    pub fn time_to_stop(&self) -> Option<Duration> {
+        let state = self.state.borrow();
+        (!state.is_gone()).then(|| state.ttl / 200)
+    }
+
     /// Waits until the deadline is in the future. Returns `false` if the lease is gone.
     pub(crate) async fn confirm(&mut self) -> bool {
         let settled = self.state.wait_for(|state| state.is_valid() || state.is_gone()).await;

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The default TTL of `lock`.
 const TTL: Duration = Duration::from_secs(10);
@@ -84,6 +84,33 @@ fn partitioned_holders_exit_within_one_ttl() {
     assert_eq!(exit_code(&mut keep_alive, Duration::ZERO), Some(0));
     assert_eq!(exit_code(&mut lock, Duration::ZERO), Some(1));
     assert_eq!(exit_code(&mut blocked_lock, Duration::ZERO), Some(1));
+}
+
+#[test]
+fn blocked_output_does_not_delay_the_exit_after_a_lost_lease() {
+    let (_cluster, url) = start(&[]);
+
+    // The lease is lost 2.97 s after the process starts, at the earliest. A busy machine can make
+    // an attempt late, but waiting 250 ms for the output would make every attempt late.
+    let exits_in_time = |line: &str, code| {
+        let proxy = FaultyProxy::start(&url, RequestFault::None).unwrap();
+        let (stdout, _stdout_reader) = pipes::full().unwrap();
+        let (stderr, _stderr_reader) = pipes::full().unwrap();
+        let deadline = Instant::now() + Duration::from_millis(3150);
+        let mut holder = spawn(command(&proxy.url, line).stdout(stdout).stderr(stderr));
+
+        // Cut the link after the lease was granted or renewed, and before the next renewal.
+        sleep(Duration::from_millis(700));
+        proxy.cut();
+        sleep(deadline.saturating_duration_since(Instant::now()));
+        exit_code(&mut holder, Duration::ZERO) == Some(code)
+    };
+
+    eventually(TIMEOUT, "lock exits in time", || exits_in_time("lock --ttl=3 a", 1));
+    eventually(TIMEOUT, "keep-alive exits in time", || {
+        let granted = ctl(&url, "lease grant 3");
+        exits_in_time(&format!("lease keep-alive {}", granted.split(' ').nth(1).unwrap()), 0)
+    });
 }
 
 #[test]

@@ -42,8 +42,7 @@ const ZERO_TIMEOUT: &str = "A --command-timeout of 0 expires immediately, so thi
 pub(crate) async fn report(failure: &Failure, config: Option<&Config>, root: &Command) {
     // Exiting is how a script learns that its lock is lost, so a blocked stderr must not delay it.
     if let Cause::Server(WireError::SessionExpired) = failure.cause {
-        let hint = failure.cause.fixed_hint().unwrap_or(DOCTOR);
-        return print_last(&format!("Error: {}\nHint: {hint}", failure.text), FLUSH_TIMEOUT);
+        return report_within(failure, FLUSH_TIMEOUT);
     }
 
     if !failure.text.is_empty() {
@@ -54,6 +53,12 @@ pub(crate) async fn report(failure: &Failure, config: Option<&Config>, root: &Co
     {
         eprintln!("Hint: {}", printable(&hint));
     }
+}
+
+/// Like [`report`], but probes nothing, and waits at most `limit` for a blocked stderr.
+pub(crate) fn report_within(failure: &Failure, limit: Duration) {
+    let hint = failure.cause.fixed_hint().unwrap_or(DOCTOR);
+    print_last(&format!("Error: {}\nHint: {hint}", failure.text), limit);
 }
 
 /// Chooses the hint for a failure. If its cause has no fixed hint, this may probe the endpoints.

@@ -4,7 +4,9 @@ use crate::detcdctl::args::{exactly, parse_decimal, parse_lease_id};
 use crate::detcdctl::failure::cause::BadArgument;
 use crate::detcdctl::failure::{BAD_CONNECTION, ERROR, Failure, Result};
 use crate::detcdctl::options::{NEVER, Options};
-use crate::detcdctl::output::background::BackgroundWriter;
+use crate::detcdctl::output::background::{
+    BackgroundWriter, FLUSH_TIMEOUT, flush_timeout_after_loss,
+};
 use crate::detcdctl::output::{Format, Output, json, print};
 use crate::help::{examples, positionals};
 use clap::Subcommand;
@@ -245,11 +247,17 @@ async fn keep_alive(words: Vec<String>, once: bool, options: &Options) -> Result
     let stderr = BackgroundWriter::stderr();
     let first_timeout = first_renewal_timeout(options.client.dial_timeout);
     let config = Config { command_timeout: first_timeout, ..options.session_config(&stderr) };
+    let mut flush_timeout = FLUSH_TIMEOUT;
     match Client::connect(config).await {
         Ok(client) => {
             let mut session = Session::resume(client, id, first_timeout);
+            let mut has_renewed = false;
             while let Some(response) = session.next_renewal().await {
                 stdout.write(render_renewal(output, &response));
+                has_renewed = true;
+            }
+            if has_renewed {
+                flush_timeout = flush_timeout_after_loss(&session);
             }
         }
         // As in etcdctl, a lease that cannot be renewed in time counts as expired.
@@ -260,7 +268,7 @@ async fn keep_alive(words: Vec<String>, once: bool, options: &Options) -> Result
     if output.format == Format::Simple {
         stdout.write(format!("lease {:016x} expired or revoked.\n", LeaseId(id)));
     }
-    join(stdout.flush(), stderr.flush()).await;
+    join(stdout.flush(flush_timeout), stderr.flush(flush_timeout)).await;
     Ok(())
 }
 

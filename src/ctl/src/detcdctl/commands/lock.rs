@@ -4,9 +4,12 @@ use crate::detcdctl::args::{bytes, lossy};
 use crate::detcdctl::commands::keys::{print_range, render_range};
 use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::hint::report_within;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::Output;
-use crate::detcdctl::output::background::BackgroundWriter;
+use crate::detcdctl::output::background::{
+    BackgroundWriter, FLUSH_TIMEOUT, flush_timeout_after_loss,
+};
 use crate::help::{examples, positionals};
 use bytes::Bytes;
 use clap::Args;
@@ -126,9 +129,10 @@ impl Contender {
 
         let is_lost = self.signals.unless_stopped(self.session.lost()).await.is_some();
         if is_lost {
-            return Err(session_expired(expired));
+            report_within(&session_expired(expired), flush_timeout_after_loss(&self.session));
+            return Err(Failure::of("").explained());
         }
-        stdout.flush().await;
+        stdout.flush(FLUSH_TIMEOUT).await;
         self.release(Ok(()), expired).await
     }
 
@@ -161,7 +165,7 @@ impl Contender {
             released = releasing => released.map_err(Failure::from),
             _ = interrupted => Err(canceled()),
         };
-        self.stderr.flush().await;
+        self.stderr.flush(FLUSH_TIMEOUT).await;
 
         outcome?;
         if released? { Ok(()) } else { Err(session_expired(expired)) }

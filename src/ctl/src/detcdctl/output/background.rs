@@ -1,6 +1,7 @@
 //! Output for commands that hold a lease, which a stalled reader or a full disk must not stop.
 
 use crate::stdio::BROKEN_PIPE;
+use detcd_client::Session;
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -8,8 +9,14 @@ use tokio::sync::{mpsc, oneshot};
 
 /// The capacity of the queue. Further messages are dropped.
 const MESSAGES_MAX: usize = 64;
-/// How long a blocked stream can delay the exit, which is how a script learns of a lost lease.
+/// How long a blocked stream can delay the exit.
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Like [`FLUSH_TIMEOUT`], after `session` was lost. The exit is how a script learns of the loss,
+/// so it must precede the lease's expiry.
+pub(crate) fn flush_timeout_after_loss(session: &Session) -> Duration {
+    session.time_to_stop().map_or(FLUSH_TIMEOUT, |time| time.min(FLUSH_TIMEOUT))
+}
 
 enum Message {
     Bytes(Vec<u8>),
@@ -60,10 +67,10 @@ impl BackgroundWriter {
         drop(self.queue.try_send(Message::Bytes(bytes.into())));
     }
 
-    /// Waits until the queued messages are written, for at most [`FLUSH_TIMEOUT`].
-    pub(crate) async fn flush(&self) {
+    /// Waits until the queued messages are written, for at most `limit`.
+    pub(crate) async fn flush(&self, limit: Duration) {
         let (marker, reached) = oneshot::channel();
         drop(self.queue.try_send(Message::Marker(marker)));
-        drop(tokio::time::timeout(FLUSH_TIMEOUT, reached).await);
+        drop(tokio::time::timeout(limit, reached).await);
     }
 }
