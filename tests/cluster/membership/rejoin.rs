@@ -1,10 +1,12 @@
 //! `detcdctl member rejoin` changes nothing unless the replacement is safe.
 
 use crate::support::client::put;
-use crate::support::members::{move_leader, start_three_members};
+use crate::support::members::{
+    add_member, assert_start_fails, move_leader, start_three_members, unused_url, wipe,
+};
 use crate::support::timeouts::LONG_TIMEOUT;
-use crate::support::tools::{ctl, rejoin};
-use harness::{Cluster, Run, Wait, detcdctl, eventually, metrics};
+use crate::support::tools::{ctl, rejoin, restore, start_with_backup};
+use harness::{Cluster, Run, Wait, detcdctl, detcdutl, eventually, metrics};
 use std::path::Path;
 use std::process::Command;
 
@@ -52,6 +54,12 @@ async fn unsafe_rejoin_changes_nothing() {
     let output = rejoin_with(&urls[0], &empty, "http://127.0.0.1:1").run();
     assert!(output.stderr.contains("is down") && !empty.exists(), "{output}");
 
+    // Each of these would fail only after the old member had been removed.
+    let malformed = format!("{peer_url},127.0.0.1:1");
+    assert_rejected(rejoin_with(&urls[0], &dir, &malformed), &dir, "127.0.0.1:1");
+    let unwritable = Path::new("/proc/detcd");
+    assert_rejected(rejoin_with(&urls[0], unwritable, &peer_url), &dir, "/proc");
+
     let other_cluster = Cluster::start(&crate::binary(), 1, &[]).unwrap();
     let wrong_endpoint = &other_cluster.members[0].client_url;
     assert_rejected(rejoin_with(wrong_endpoint, &dir, &peer_url), &dir, "belongs to cluster");
@@ -91,4 +99,105 @@ async fn interrupted_rejoin_is_repeated_with_authentication() {
     assert_eq!(members.matches(", started, ").count(), 3, "{members}");
     assert!(!members.contains("true"), "{members}");
     assert_eq!(ctl(&urls[2], "--user=root:secret get key"), "key\nvalue\n");
+}
+
+#[tokio::test]
+async fn rejoin_rejects_the_cluster_of_a_wiped_founder() {
+    let mut cluster = Cluster::start(&crate::binary(), 1, &[]).unwrap();
+    let url = cluster.members[0].client_url.clone();
+    let second = cluster.add().unwrap();
+    add_member(&url, &cluster.members[second].peer_url, false).await;
+    cluster.join(second, &[0]).unwrap();
+    put(&url, "key", "value").await.unwrap();
+
+    cluster.kill(second).unwrap();
+    wipe(&mut cluster, &[0]);
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, LONG_TIMEOUT).unwrap();
+
+    // The new log grows longer than the old one, so their positions prove nothing.
+    for _ in 0..50 {
+        put(&url, "key", "other").await.unwrap();
+    }
+    let member = &cluster.members[second];
+    assert_rejected(rejoin(&url, member), &member.dir, "has never had member");
+
+    // Nor does a member that was added at the same peer URL.
+    add_member(&url, &member.peer_url, true).await;
+    let members = ctl(&url, "member list");
+    assert_rejected(rejoin(&url, member), &member.dir, "has never had member");
+    assert_eq!(ctl(&url, "member list"), members);
+
+    detcdutl().args(["set-aside", "move", "--data-dir"]).arg(&member.dir).run_ok();
+    assert!(rejoin(&url, member).run_ok().contains("added as a learner"));
+}
+
+#[tokio::test]
+async fn checkpoint_identifies_the_owner_of_a_directory_without_a_wal() {
+    let (mut cluster, backup) = start_with_backup().await;
+    wipe(&mut cluster, &[0]);
+    restore(&cluster, 0, &backup, &[]);
+    let dir = &cluster.members[0].dir;
+    Command::new("sh").args(["-c", "rm -f wal/* vote.*"]).current_dir(dir.join("member")).run_ok();
+
+    let other_cluster = Cluster::start(&crate::binary(), 1, &[]).unwrap();
+    let command = rejoin(&other_cluster.members[0].client_url, &cluster.members[0]);
+    assert_rejected(command, dir, "belongs to cluster");
+}
+
+/// Starts a single member, and prepares a second one. Returns the first one's client URL too.
+fn start_with_spare_machine() -> (Cluster, String) {
+    let mut cluster = Cluster::start(&crate::binary(), 1, &[]).unwrap();
+    cluster.add().unwrap();
+    let url = cluster.members[0].client_url.clone();
+    (cluster, url)
+}
+
+#[test]
+fn rejoin_is_repeated_with_a_forgotten_wal_dir() {
+    let (mut cluster, url) = start_with_spare_machine();
+    let wal_flag = format!("--wal-dir={}", cluster.members[1].dir.with_extension("wal").display());
+    rejoin(&url, &cluster.members[1]).run_ok();
+    assert_start_fails(&mut cluster, 1, &[&wal_flag], "this member's WAL is in");
+
+    let mut command = rejoin(&url, &cluster.members[1]);
+    command.arg(&wal_flag).run_ok();
+    cluster.spawn_with(1, &[&wal_flag]).unwrap();
+    cluster.wait_ready(1, LONG_TIMEOUT).unwrap();
+    assert!(command.run_ok().contains("has rejoined as a voter"));
+}
+
+#[test]
+fn rejoin_is_repeated_with_corrected_peer_urls() {
+    let (cluster, url) = start_with_spare_machine();
+    let member = &cluster.members[1];
+    let wrong_url = unused_url();
+    rejoin_with(&url, &member.dir, &wrong_url).run_ok();
+
+    rejoin(&url, member).run_ok();
+    let members = ctl(&url, "member list");
+    assert!(members.contains(&member.peer_url) && !members.contains(&wrong_url), "{members}");
+}
+
+#[test]
+fn rejoin_is_repeated_within_one_second() {
+    let (cluster, url) = start_with_spare_machine();
+    for _ in 0..4 {
+        assert!(rejoin(&url, &cluster.members[1]).run_ok().contains("added as a learner"));
+    }
+}
+
+#[test]
+fn directory_of_a_replaced_member_is_rejected_with_the_next_step() {
+    let (cluster, url) = start_with_spare_machine();
+    let member = &cluster.members[1];
+    let output = rejoin(&url, member).run_ok();
+    let id = output.split(' ').nth(1).unwrap();
+    ctl(&url, &format!("member remove {id}"));
+
+    let command = rejoin_with(&url, &member.dir, &cluster.members[0].peer_url);
+    assert_rejected(command, &member.dir, "detcdutl set-aside move");
+
+    // The cluster has a record of the removal, as it has after an interrupted attempt.
+    assert!(rejoin(&url, member).run_ok().contains("The data is now in"));
 }

@@ -2,10 +2,12 @@
 
 use crate::detcdutl::read_only_disk::ReadOnlyDisk;
 use detcd_env::RealDisk;
+use detcd_storage::manifest::Manifest;
 use detcd_storage::{
     FIRST_SEGMENT_BYTES, StorageError, VoteFiles, Wal, WalMetadata, WalOptions, wal_location,
 };
-use std::io;
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -52,25 +54,59 @@ impl MoveAside {
 
         // Move only an explicitly specified WAL, and never leave one behind. Skip the check if
         // `wal.location` is unreadable, because the member must still be able to start over.
-        if wal_location::find(&disk, &member).await.is_ok() {
+        // Also skip it for the unused log of a `member rejoin` that lacked `--wal-dir`.
+        if wal_location::find(&disk, &member).await.is_ok() && !has_never_started(&member) {
             wal_location::choose(&disk, &member, Some(&wal_dir)).await?;
         }
         Ok([lock(&self.data_dir).await?, lock(&wal_dir).await?])
     }
 
-    /// The IDs in the member's WAL or vote files, or `None` if none of them is readable.
+    /// The IDs in the member's WAL, vote files or checkpoints, or `None` if none of them is
+    /// readable.
     pub(crate) async fn owner(&self) -> Option<WalMetadata> {
         if let Ok(Some(owner)) = Wal::owner(&ReadOnlyDisk::default(), &self.wal_dir().ok()?).await {
             return Some(owner);
         }
 
         for dir in [self.wal_dir().ok()?, self.member_dir().ok()?] {
-            let votes = VoteFiles::open(Arc::new(ReadOnlyDisk::default()), &dir).await.ok()?;
-            if let Some(vote) = votes.get() {
+            let votes = VoteFiles::open(Arc::new(ReadOnlyDisk::default()), &dir).await;
+            if let Some(vote) = votes.ok().and_then(|votes| votes.get()) {
                 return Some(vote.metadata);
             }
         }
+
+        let disk = ReadOnlyDisk::default();
+        let dir = self.member_dir().ok()?.join("runs");
+        for sequence in Manifest::sequences(&disk, &dir).await.ok()? {
+            let manifest = Manifest::load(&disk, &dir, sequence).await;
+            if let Ok(Manifest { cluster_id, member_id, .. }) = manifest {
+                return Some(WalMetadata { cluster_id, member_id });
+            }
+        }
         None
+    }
+
+    /// Checks that both directories can be modified or created.
+    ///
+    /// # Errors
+    /// Fails on a read-only file system, for example. A full disk passes, because moving the data
+    /// releases the disk reserve.
+    pub(crate) fn check_writable(&self) -> Result<(), StorageError> {
+        for dir in [absolute(&self.data_dir)?, self.wal_dir()?] {
+            let probe = nearest_existing(&dir).join("rejoin.tmp");
+            match fs::write(&probe, "").and_then(|()| fs::remove_file(&probe)) {
+                Err(error)
+                    if !matches!(
+                        error.kind(),
+                        ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+                    ) =>
+                {
+                    return Err(StorageError::io(&dir, "trying to write", error));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     /// Moves any old data aside, and creates an empty log for the member in `metadata`. That member
@@ -88,7 +124,7 @@ impl MoveAside {
         }
 
         let wal_dir = self.wal_dir()?;
-        let top = wal_dir.ancestors().find(|dir| dir.exists()).expect("the root directory exists");
+        let top = nearest_existing(&wal_dir);
         let options =
             WalOptions { first_segment_bytes: FIRST_SEGMENT_BYTES, ..WalOptions::default() };
         let wal = Wal::create(Arc::new(RealDisk::blocking()), &wal_dir, metadata, options).await?;
@@ -139,6 +175,18 @@ impl MoveAside {
         }
         Ok(())
     }
+}
+
+/// Whether `member` holds only a log. A member creates other entries there at its first startup.
+fn has_never_started(member: &Path) -> bool {
+    let is_wal =
+        |entry: io::Result<fs::DirEntry>| entry.is_ok_and(|entry| entry.file_name() == "wal");
+    member.read_dir().is_ok_and(|mut entries| entries.all(is_wal))
+}
+
+/// The absolute path `dir` if it exists, and otherwise its nearest ancestor that does.
+fn nearest_existing(dir: &Path) -> &Path {
+    dir.ancestors().find(|dir| dir.exists()).expect("the root directory exists")
 }
 
 fn absolute(path: &Path) -> Result<PathBuf, StorageError> {

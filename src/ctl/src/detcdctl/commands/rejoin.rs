@@ -4,15 +4,18 @@
 //! cluster has accepted the new member, which is a learner until it has caught up, so no step
 //! endangers the quorum.
 
+use crate::detcdctl::commands::snapshot::Download;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::probe::{Probe, probe_cluster};
 use crate::detcdutl::move_aside::{Locks, MoveAside};
 use crate::help::examples;
 use detcd_client::{Client, Rpc};
+use detcd_config::url::Url;
 use detcd_proto::Error;
 use detcd_proto::etcdserverpb::{
-    Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
+    Member, MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest,
+    MemberRemoveRequest,
 };
 use detcd_storage::{StorageError, WalMetadata};
 use std::time::Duration;
@@ -64,9 +67,17 @@ enum RejoinError {
     OtherUrls { id: u64, urls: String },
     #[error(
         "--peer-urls belongs to member {listed:x}, but this data directory belongs to member \
-         {own:x}. Nothing was changed"
+         {own:x}. Nothing was changed. If both flags are correct, first run `detcdutl set-aside \
+         move`"
     )]
     OtherMember { listed: u64, own: u64 },
+    #[error(
+        "the cluster at --endpoints has never had member {0:x}, to which this data directory \
+         belongs. It may have been started anew on an empty disk, so this directory may hold data \
+         that it lacks: see docs/runbooks/disaster.md. Nothing was changed. To join that cluster \
+         without this data, first run `detcdutl set-aside move`"
+    )]
+    OtherHistory(u64),
     #[error(
         "this data directory belongs to cluster {own:x}, but --endpoints leads to cluster \
          {listed:x}, which has no member at --peer-urls. Nothing was changed. To join that \
@@ -81,8 +92,11 @@ enum RejoinError {
     OtherIsDown { id: u64, urls: String },
     #[error("`{0}` failed. Start the member, and repeat this command to promote it")]
     StartFailed(String),
-    #[error("member {0:x} is not running. Check its log, and repeat this command to promote it")]
-    NotStarted(u64),
+    #[error(
+        "member {0:x} is not running, or the cluster cannot reach it at --peer-urls. Check its \
+         log, and repeat this command to promote it"
+    )]
+    Unreachable(u64),
 }
 
 impl From<RejoinError> for Failure {
@@ -93,6 +107,9 @@ impl From<RejoinError> for Failure {
 
 /// Runs `member rejoin` for the member with these peer URLs.
 pub(super) async fn rejoin(args: Rejoin, peer_urls: Vec<String>, options: &Options) -> Result<()> {
+    for url in &peer_urls {
+        Url::parse(url).map_err(|error| Failure::usage(format!("bad --peer-urls: {error}")))?;
+    }
     let mut client = options.connect().await?;
 
     // A linearizable request proves that the cluster has a quorum.
@@ -101,14 +118,17 @@ pub(super) async fn rejoin(args: Rejoin, peer_urls: Vec<String>, options: &Optio
     let old = member_at(&listed.members, &peer_urls);
 
     let locks = lock(&args.directories).await?;
-    match args.directories.owner().await {
-        Some(owner) => check_owner(owner, cluster_id, &listed.members, old)?,
-        None if old.is_none() => check_all_running(&listed.members, options).await?,
-        None => {}
-    }
+    let replaced = match args.directories.owner().await {
+        Some(owner) => check_owner(owner, &listed, old, &mut client, options).await?,
+        None if old.is_none() => {
+            check_all_running(&listed.members, options).await.map(|()| None)?
+        }
+        None => old,
+    };
     let Some(locks) = locks else { return finish_running(old, &mut client, options).await };
+    args.directories.check_writable().map_err(anyhow::Error::new)?;
 
-    if let Some(old) = old {
+    if let Some(old) = replaced {
         check_stopped(old, options).await?;
         call_when_healthy(&mut client, MemberRemoveRequest { id: old.id }).await?;
         println!("Member {:x} removed.", old.id);
@@ -172,29 +192,54 @@ async fn finish_running(
 }
 
 /// Checks that the directory, which belongs to `owner`, fits the cluster and the member that has
-/// the given peer URLs (`old`).
-fn check_owner(
+/// the given peer URLs (`old`). Returns the member to remove.
+async fn check_owner<'a>(
     owner: WalMetadata,
-    cluster_id: u64,
-    members: &[Member],
-    old: Option<&Member>,
-) -> std::result::Result<(), RejoinError> {
+    listed: &'a MemberListResponse,
+    old: Option<&'a Member>,
+    client: &mut Client,
+    options: &Options,
+) -> Result<Option<&'a Member>> {
     // A backup that was restored on this member alone leaves it with another cluster ID.
+    let cluster_id = listed.header.unwrap_or_default().cluster_id;
     if owner.cluster_id != cluster_id {
         let error = RejoinError::OtherCluster { listed: cluster_id, own: owner.cluster_id };
-        return if old.is_some() { Ok(()) } else { Err(error) };
+        return if old.is_some() { Ok(old) } else { Err(error.into()) };
     }
 
-    let own = members.iter().find(|member| member.id == owner.member_id);
+    // An earlier attempt leaves a learner that has never started, and so has no name.
+    let own = listed.members.iter().find(|member| member.id == owner.member_id);
     match (own, old) {
-        (Some(own), _) if Some(own) != old => {
-            Err(RejoinError::OtherUrls { id: own.id, urls: own.peer_ur_ls.join(",") })
+        (Some(own), Some(old)) if own.id == old.id => Ok(Some(own)),
+        // That attempt had the wrong peer URLs.
+        (Some(own), None) if own.is_learner && own.name.is_empty() => Ok(Some(own)),
+        (Some(own), Some(_) | None) => {
+            Err(RejoinError::OtherUrls { id: own.id, urls: own.peer_ur_ls.join(",") }.into())
         }
-        // An interrupted attempt leaves a member that has never started, and so has no name.
         (None, Some(old)) if !old.name.is_empty() => {
-            Err(RejoinError::OtherMember { listed: old.id, own: owner.member_id })
+            Err(RejoinError::OtherMember { listed: old.id, own: owner.member_id }.into())
         }
-        _ => Ok(()),
+        // An earlier attempt, an operator or `--force-new-cluster` may have removed the owner.
+        (None, Some(_) | None) => {
+            check_removed(owner.member_id, client, options).await?;
+            Ok(old)
+        }
+    }
+}
+
+/// Checks that the cluster has once removed member `id`. A founder that restarts on an empty disk
+/// has the same cluster ID and may reach any term and index, but knows none of the added members.
+///
+/// Clients can see removed IDs only in a snapshot, whose `members_removed` bucket stores each
+/// directly before the value `removed`. Searching the stream needs no disk space.
+async fn check_removed(id: u64, client: &mut Client, options: &Options) -> Result<()> {
+    println!("Reading a snapshot to check that member {id:x} was removed from this cluster.");
+
+    let download = Download::start_with_retries(client, options).await?;
+    if download.contains(format!("{id:x}removed").as_bytes()).await? {
+        Ok(())
+    } else {
+        Err(RejoinError::OtherHistory(id).into())
     }
 }
 
@@ -246,13 +291,15 @@ fn is_running(member: &Member, probes: &[Probe]) -> bool {
 }
 
 /// Requests a membership change, and retries while the leader's peers have not been connected for
-/// long enough. A member ID depends on the time in seconds, so a taken one is retried too.
+/// long enough. A member ID depends on the time in seconds, so one that is taken or was just
+/// removed (`MemberNotFound`) is retried too.
 async fn call_when_healthy<R: Rpc + Clone>(client: &mut Client, request: R) -> Result<R::Response> {
+    let temporary = [Error::UnhealthyCluster, Error::MemberExists, Error::MemberNotFound];
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
         match client.call(request.clone()).await {
             Err(error)
-                if (error.is(Error::UnhealthyCluster) || error.is(Error::MemberExists))
+                if temporary.iter().any(|known| error.is(known.clone()))
                     && Instant::now() < deadline => {}
             response => return Ok(response?),
         }
@@ -287,11 +334,12 @@ async fn promote(learner: &Member, client: &mut Client, options: &Options) -> Re
         if is_running(learner, &probe_cluster(options).await?) {
             seen_at = Instant::now();
         } else if seen_at.elapsed() > START_TIMEOUT {
-            return Err(RejoinError::NotStarted(learner.id).into());
+            return Err(RejoinError::Unreachable(learner.id).into());
         }
         sleep(RETRY_PAUSE).await;
     }
 
     println!("Member {:x} has rejoined as a voter.", learner.id);
+    println!("If it founded the cluster, set its initial-cluster-state to `existing`.");
     Ok(())
 }
