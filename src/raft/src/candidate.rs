@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use crate::message::{Loss, Message, NodeId, Payload};
 use crate::quorum::{Tally, tally};
-use crate::role::Transition;
 use crate::state::State;
+use crate::transition::Transition;
 
 /// Whether each member that has responded granted its vote.
 type Votes = BTreeMap<NodeId, bool>;
@@ -173,7 +173,7 @@ impl State {
     /// Whether this member is eligible to start a campaign.
     pub(crate) fn may_campaign(&self) -> bool {
         // A leader needs a complete log, and must be able to apply it.
-        let can_lead = self.recovery.loss() == Loss::None && !self.is_installing;
+        let can_lead = self.recovery.loss == Loss::None && !self.is_installing;
         // The voter set is stale until all committed membership changes are applied.
         let knows_voters = !self.log.has_committed_conf_change();
         self.is_voter() && can_lead && knows_voters

@@ -11,8 +11,9 @@ use crate::leader::Leader;
 use crate::message::{ConfChange, ConfState, Entry, HardState, Index, Loss, NodeId, Term};
 use crate::progress::ProgressView;
 use crate::ready::{Ready, RoleKind, SoftState};
-use crate::role::{Role, Transition};
+use crate::role::Role;
 use crate::state::State;
+use crate::transition::Transition;
 use crate::violation::Violation;
 use crate::writes::Writes;
 
@@ -351,7 +352,7 @@ impl RaftCore {
         match self.role {
             Role::Follower(_) if newest_term == self.term() => {}
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {
-                self.become_follower(newest_term, None);
+                self.role.become_follower(&mut self.state, newest_term, None);
             }
             Role::Halted => self.state.advance_term(newest_term),
         }
@@ -374,12 +375,7 @@ impl RaftCore {
 
     /// The current role. A halted member counts as a follower.
     pub fn role(&self) -> RoleKind {
-        match self.role {
-            Role::Follower(_) | Role::Halted => RoleKind::Follower,
-            Role::PreCandidate(_) => RoleKind::PreCandidate,
-            Role::Candidate(_) => RoleKind::Candidate,
-            Role::Leader(_) => RoleKind::Leader,
-        }
+        self.role.kind()
     }
 
     /// Whether this member believes it is the leader. Not sufficient for a linearizable read.
@@ -408,7 +404,7 @@ impl RaftCore {
 
     /// The data this member has lost to disk corruption and not yet recovered.
     pub fn loss(&self) -> Loss {
-        self.state.recovery.loss()
+        self.state.recovery.loss
     }
 
     /// The configuration as of the last applied change.
@@ -486,6 +482,10 @@ impl RaftCore {
     /// The leader's view of its followers; empty on any other member.
     pub fn progress(&self) -> BTreeMap<NodeId, ProgressView> {
         self.as_leader().map(|leader| leader.progress_views(&self.state)).unwrap_or_default()
+    }
+
+    pub(crate) fn transition(&mut self, transition: Transition) {
+        self.role.transition(&mut self.state, transition);
     }
 
     fn as_leader(&self) -> Option<&Leader> {

@@ -8,8 +8,8 @@ use crate::errors::ProposeRejected;
 use crate::log::Appended;
 use crate::message::{Entry, EntryId, Index, Message, NodeId, Payload, RejectHint, Term};
 use crate::ready::SnapshotOffer;
-use crate::role::Transition;
 use crate::state::State;
+use crate::transition::Transition;
 use crate::violation::Violation;
 
 /// A member that replicates the leader's log, or waits for a leader. Learners are followers too.

@@ -183,6 +183,15 @@ impl fmt::Display for Message {
     }
 }
 
+/// A pre-vote request.
+pub(crate) struct PreVoteRequest {
+    pub(crate) from: NodeId,
+    /// The term in which the sender plans to campaign.
+    pub(crate) term: Term,
+    /// The last entry of the sender's log.
+    pub(crate) last: EntryId,
+}
+
 /// A hint sent with an append rejection to help the leader find the last matching entry.
 ///
 /// It identifies the follower's last entry whose index is at most the rejected `prev_index` and

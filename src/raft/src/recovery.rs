@@ -5,52 +5,16 @@
 //! Recovery for Consensus-Based Storage" (FAST 2018). See `docs/internals/raft.md` for the safety
 //! argument.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use crate::election_restriction::Voter;
 use crate::message::{EntryId, Index, Loss, NodeId, Payload, Term};
 use crate::quorum::majority;
-use crate::random::SplitMix;
-use crate::state::State;
+use crate::state::{RecoverResponse, Recovery, State};
 use crate::violation::Violation;
-use crate::voting::Voter;
 
 /// If no voter can win an election for this many election timeouts, `MajorityCorrupt` is reported.
 const UNELECTABLE_TIMEOUTS: u32 = 3;
-
-/// What this member has lost, and its current attempt to recover. A restart begins a new attempt,
-/// and so does a heartbeat that still counts on a lost entry.
-#[derive(Default)]
-pub(crate) struct Recovery {
-    loss: Loss,
-    /// Identifies this attempt, so that responses to an earlier one can be ignored.
-    nonce: u64,
-    /// The last response of each member.
-    responses: BTreeMap<NodeId, RecoverResponse>,
-    /// The number of consecutive ticks during which no voter could have won an election.
-    unelectable_ticks: u32,
-}
-
-/// A peer's response to `Payload::Recover`.
-struct RecoverResponse {
-    /// The tick at which the response arrived.
-    received_at: u64,
-    /// `None` if the sender has a different set of voters than this member.
-    voter: Option<Voter>,
-}
-
-impl Recovery {
-    /// Starts an attempt to recover from `loss`, if there is any.
-    pub(crate) fn new(loss: Loss, rng: &mut SplitMix) -> Recovery {
-        match loss {
-            Loss::None => Recovery::default(),
-            _ => Recovery { loss, nonce: rng.next(), ..Recovery::default() },
-        }
-    }
-
-    pub(crate) fn loss(&self) -> Loss {
-        self.loss
-    }
-}
 
 /// Whether a quorum could vote for a candidate whose log ends with `last`. A voter whose state is
 /// unknown (`None`) counts as a vote.

@@ -15,14 +15,14 @@
 //!   checks for both before it calls a handler.
 //! - So does a lost election, and a leader's loss of contact with a quorum.
 //! - A fatal [`Violation`] makes any role `Halted`, which is final.
-//!
-//! [`State`]: crate::state::State
 
 use crate::candidate::{Candidate, PreCandidate};
-use crate::core::RaftCore;
 use crate::follower::Follower;
 use crate::leader::Leader;
 use crate::message::{NodeId, Term};
+use crate::ready::RoleKind;
+use crate::state::State;
+use crate::transition::Transition;
 use crate::violation::Violation;
 
 /// A member's role, with the state that exists only in that role.
@@ -35,23 +35,35 @@ pub(crate) enum Role {
     Halted,
 }
 
-/// The role change that a handler requests.
-#[derive(Debug)]
-#[must_use]
-pub(crate) enum Transition {
-    Stay,
-    /// Become a follower without a leader, in the same term.
-    ToFollower,
-    ToPreCandidate,
-    /// `transfer` marks a campaign that the leader has requested.
-    ToCandidate {
-        transfer: bool,
-    },
-    ToLeader,
-    Halt(Violation),
-}
-
 impl Role {
+    /// A halted member counts as a follower.
+    pub(crate) fn kind(&self) -> RoleKind {
+        match self {
+            Role::Follower(_) | Role::Halted => RoleKind::Follower,
+            Role::PreCandidate(_) => RoleKind::PreCandidate,
+            Role::Candidate(_) => RoleKind::Candidate,
+            Role::Leader(_) => RoleKind::Leader,
+        }
+    }
+
+    pub(crate) fn transition(&mut self, state: &mut State, transition: Transition) {
+        assert!(self.allows(&transition), "{transition:?} from {:?}", self.kind());
+        match transition {
+            Transition::Stay => {}
+            Transition::ToFollower => self.become_follower(state, state.term(), None),
+            Transition::ToPreCandidate => self.become_pre_candidate(state),
+            Transition::ToCandidate { transfer } => {
+                let candidate = Candidate::start(state, transfer);
+                self.replace(state, Role::Candidate(candidate));
+            }
+            Transition::ToLeader => {
+                let leader = Leader::start(state);
+                self.replace(state, Role::Leader(Box::new(leader)));
+            }
+            Transition::Halt(violation) => self.halt(state, violation),
+        }
+    }
+
     fn allows(&self, transition: &Transition) -> bool {
         let is_campaigning = matches!(self, Role::PreCandidate(_) | Role::Candidate(_));
         match transition {
@@ -63,73 +75,57 @@ impl Role {
             Transition::ToLeader => is_campaigning,
         }
     }
-}
-
-impl RaftCore {
-    pub(crate) fn transition(&mut self, transition: Transition) {
-        assert!(self.role.allows(&transition), "{transition:?} from {:?}", self.role());
-        match transition {
-            Transition::Stay => {}
-            Transition::ToFollower => self.become_follower(self.term(), None),
-            Transition::ToPreCandidate => self.become_pre_candidate(),
-            Transition::ToCandidate { transfer } => {
-                let candidate = Candidate::start(&mut self.state, transfer);
-                self.replace_role(Role::Candidate(candidate));
-            }
-            Transition::ToLeader => {
-                let leader = Leader::start(&mut self.state);
-                self.replace_role(Role::Leader(Box::new(leader)));
-            }
-            Transition::Halt(violation) => self.halt(violation),
-        }
-    }
 
     /// Becomes a follower of `leader` in `term`.
-    pub(crate) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
-        assert!(leader != Some(self.id()), "{} follows itself in term {term}", self.id());
+    pub(crate) fn become_follower(
+        &mut self,
+        state: &mut State,
+        term: Term,
+        leader: Option<NodeId>,
+    ) {
+        assert!(leader != Some(state.id()), "{} follows itself in term {term}", state.id());
 
-        let was_leader = self.is_leader();
-        self.replace_role(Role::Follower(Follower::new(leader)));
-        self.state.advance_term(term);
+        let was_leader = matches!(self, Role::Leader(_));
+        self.replace(state, Role::Follower(Follower::new(leader)));
+        state.advance_term(term);
 
         // A new term alone does not reset the timer. Otherwise, a candidate that cannot win could
         // keep the others from campaigning by repeatedly incrementing the term.
-        let state = &mut self.state;
         state.election_timer.stop_awaiting_winner();
         if leader.is_some() || was_leader {
             state.election_timer.reset(&mut state.rng);
         }
     }
 
-    fn become_pre_candidate(&mut self) {
-        let earlier_votes = match &mut self.role {
+    fn become_pre_candidate(&mut self, state: &mut State) {
+        let earlier_votes = match self {
             Role::Candidate(candidate) => candidate.take_votes(),
             Role::PreCandidate(pre_candidate) => pre_candidate.take_earlier_votes(),
             Role::Follower(_) | Role::Leader(_) | Role::Halted => Default::default(),
         };
-        let pre_candidate = PreCandidate::start(&mut self.state, earlier_votes);
+        let pre_candidate = PreCandidate::start(state, earlier_votes);
 
         // A sole voter has already won.
-        let transition = pre_candidate.count_pre_votes(&self.state);
-        self.replace_role(Role::PreCandidate(pre_candidate));
-        self.transition(transition);
+        let transition = pre_candidate.count_pre_votes(state);
+        self.replace(state, Role::PreCandidate(pre_candidate));
+        self.transition(state, transition);
     }
 
     /// Leaves the protocol for good, and withdraws the promises that have not been sent yet.
-    fn halt(&mut self, violation: Violation) {
+    fn halt(&mut self, state: &mut State, violation: Violation) {
         assert!(violation.halts(), "{violation:?} is no reason to halt");
-        self.replace_role(Role::Halted);
-        self.state.output.violations.push(violation);
-        self.state.output.messages_after_write.clear();
+        self.replace(state, Role::Halted);
+        state.output.violations.push(violation);
+        state.output.messages_after_write.clear();
     }
 
     /// Rejects the pending reads of the old role, which the new one could not complete.
-    fn replace_role(&mut self, role: Role) {
-        match std::mem::replace(&mut self.role, role) {
-            Role::Follower(follower) => follower.reject_all_reads(&mut self.state),
+    fn replace(&mut self, state: &mut State, role: Role) {
+        match std::mem::replace(self, role) {
+            Role::Follower(follower) => follower.reject_all_reads(state),
             Role::PreCandidate(_) | Role::Candidate(_) => {}
-            Role::Leader(leader) => leader.reject_all_reads(&mut self.state),
-            Role::Halted => assert!(matches!(self.role, Role::Halted), "a halted member resumes"),
+            Role::Leader(leader) => leader.reject_all_reads(state),
+            Role::Halted => assert!(matches!(self, Role::Halted), "a halted member resumes"),
         }
     }
 }

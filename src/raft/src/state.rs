@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::config::{Config, Recovered};
+use crate::election_restriction::Voter;
 use crate::election_timer::ElectionTimer;
 use crate::log::Log;
-use crate::message::{ConfState, HardState, Index, Loss, Message, NodeId, Payload, Term};
+use crate::message::{
+    ConfState, HardState, Index, Loss, Message, NodeId, Payload, PreVoteRequest, Term,
+};
 use crate::random::SplitMix;
 use crate::ready::{ReadState, SnapshotOffer};
-use crate::recovery::Recovery;
 use crate::violation::Violation;
-use crate::voting::PreVoteRequest;
 
 /// The state that outlives role changes. It does not include the role, so a handler can reach
 /// neither another role's state nor its methods.
@@ -63,6 +64,37 @@ impl Output {
             && self.read_states.is_empty()
             && self.snapshot_offer.is_none()
             && self.violations.is_empty()
+    }
+}
+
+/// What this member has lost, and its current attempt to recover. A restart begins a new attempt,
+/// and so does a heartbeat that still counts on a lost entry.
+#[derive(Default)]
+pub(crate) struct Recovery {
+    pub(crate) loss: Loss,
+    /// Identifies this attempt, so that responses to an earlier one can be ignored.
+    pub(crate) nonce: u64,
+    /// The last response of each member.
+    pub(crate) responses: BTreeMap<NodeId, RecoverResponse>,
+    /// The number of consecutive ticks during which no voter could have won an election.
+    pub(crate) unelectable_ticks: u32,
+}
+
+/// A peer's response to `Payload::Recover`.
+pub(crate) struct RecoverResponse {
+    /// The tick at which the response arrived.
+    pub(crate) received_at: u64,
+    /// `None` if the sender has a different set of voters than this member.
+    pub(crate) voter: Option<Voter>,
+}
+
+impl Recovery {
+    /// Starts an attempt to recover from `loss`, if there is any.
+    pub(crate) fn new(loss: Loss, rng: &mut SplitMix) -> Recovery {
+        match loss {
+            Loss::None => Recovery::default(),
+            _ => Recovery { loss, nonce: rng.next(), ..Recovery::default() },
+        }
     }
 }
 
@@ -155,7 +187,7 @@ impl State {
     /// Whether this member is known to be the only voter. A member that has lost data cannot be
     /// sure, because its configuration may be missing other voters.
     pub(crate) fn is_alone(&self) -> bool {
-        self.conf.voters.iter().eq([&self.id()]) && self.recovery.loss() == Loss::None
+        self.conf.voters.iter().eq([&self.id()]) && self.recovery.loss == Loss::None
     }
 
     /// Returns a member's election timeout, used to rank members. Defaults to our own if unknown.

@@ -3,10 +3,12 @@
 use std::cmp::Ordering;
 
 use crate::core::RaftCore;
-use crate::message::{Entry, EntryId, Message, NodeId, Payload, RejectHint, Term};
-use crate::role::{Role, Transition};
+use crate::election_restriction::Voter;
+use crate::message::{Entry, EntryId, Message, NodeId, Payload, PreVoteRequest, RejectHint, Term};
+use crate::role::Role;
+use crate::transition::Transition;
 use crate::violation::Violation;
-use crate::voting::{PreVoteOutcome, PreVoteRequest, Voter};
+use crate::voting::PreVoteOutcome;
 
 /// Larger terms and indexes can only come from a faulty peer. Below this limit sums can't overflow.
 const NUMBER_MAX: u64 = 1 << 62;
@@ -132,7 +134,11 @@ impl RaftCore {
             // These carry the term of a planned campaign, which no member has entered yet.
             Payload::PreVote { .. } | Payload::PreVoteResponse { granted: true } => true,
             _ => {
-                self.become_follower(term, payload.asserts_leadership().then_some(from));
+                self.role.become_follower(
+                    &mut self.state,
+                    term,
+                    payload.asserts_leadership().then_some(from),
+                );
                 true
             }
         }
@@ -167,17 +173,18 @@ impl RaftCore {
 
     /// Makes this member a follower of `sender`, which claims to lead the current term.
     fn accept_leader(&mut self, sender: NodeId) -> Result<(), Violation> {
+        let term = self.term();
         match self.leader() {
-            None => self.become_follower(self.term(), Some(sender)),
+            None => self.role.become_follower(&mut self.state, term, Some(sender)),
             Some(leader) if leader == sender => self.state.election_timer.restart(),
             // A term can have two leaders only if some member voted twice.
-            Some(_) => return Err(Violation::TwoLeaders { other: sender, term: self.term() }),
+            Some(_) => return Err(Violation::TwoLeaders { other: sender, term }),
         }
         Ok(())
     }
 
-    /// Responds to a pre-vote, and campaigns soon if this member is the better candidate. It does so
-    /// even as a pre-candidate, because the sender may have ignored its last request while the
+    /// Responds to a pre-vote, and campaigns soon if this member is the better candidate. It does
+    /// so even as a pre-candidate, because the sender may have ignored its last request while the
     /// sender still had a leader.
     fn handle_pre_vote(&mut self, request: PreVoteRequest) {
         let from = request.from;

@@ -1,37 +1,9 @@
 //! Granting votes and pre-votes, which follows the same rules in every role (Raft paper, sections
 //! 5.2 and 5.4.1; thesis, section 9.6).
 
-use crate::message::{EntryId, Index, Loss, NodeId, Payload, Term};
+use crate::election_restriction::Voter;
+use crate::message::{EntryId, Index, NodeId, Payload, PreVoteRequest};
 use crate::state::State;
-
-/// The part of a member's state that decides which candidates it may vote for.
-#[derive(Clone, Copy)]
-pub(crate) struct Voter {
-    pub(crate) loss: Loss,
-    /// The last entry of the member's log.
-    pub(crate) last: EntryId,
-}
-
-impl Voter {
-    /// The election restriction: whether a candidate's log is at least as up to date as anything
-    /// this member may have acknowledged.
-    pub(crate) fn may_vote_for(self, candidate: EntryId) -> bool {
-        match self.loss {
-            Loss::None => candidate >= self.last,
-            Loss::Entries { term, index } => candidate >= self.last.max(EntryId { term, index }),
-            Loss::Unknown => false,
-        }
-    }
-}
-
-/// A pre-vote request.
-pub(crate) struct PreVoteRequest {
-    pub(crate) from: NodeId,
-    /// The term in which the sender plans to campaign.
-    pub(crate) term: Term,
-    /// The last entry of the sender's log.
-    pub(crate) last: EntryId,
-}
 
 /// How a member has handled a pre-vote request.
 #[derive(PartialEq, Eq)]
@@ -89,7 +61,7 @@ impl State {
 
     pub(crate) fn as_voter(&self) -> Voter {
         let last = EntryId { term: self.log.last_term(), index: self.log.last_index() };
-        Voter { loss: self.recovery.loss(), last }
+        Voter { loss: self.recovery.loss, last }
     }
 
     /// Whether `candidate` can have this term's vote: it already has it, or this member has neither

@@ -51,7 +51,7 @@ impl Writes {
         let current = state.hard_state();
         (current.term, current.vote) != (self.hard_state.term, self.hard_state.vote)
             || self.hard_state.commit < self.commit_to_persist
-            || state.recovery.loss() != self.loss
+            || state.recovery.loss != self.loss
             || state.log.has_unwritten()
     }
 
@@ -82,8 +82,8 @@ impl Writes {
             self.votes_in_flight.push_back(vote);
         }
 
-        let loss = Some(state.recovery.loss()).filter(|loss| *loss != self.loss);
-        self.loss = state.recovery.loss();
+        let loss = Some(state.recovery.loss).filter(|loss| *loss != self.loss);
+        self.loss = state.recovery.loss;
 
         let messages = std::mem::take(&mut state.output.messages_after_write);
         Some(Write { seq, reset_to, hard_state, loss, entries, messages })

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::{Leader, new_progress};
 use crate::errors::ProposeRejected;
 use crate::message::EntryKind;
-use crate::role::Transition;
 use crate::state::State;
+use crate::transition::Transition;
 
 impl Leader {
     /// Whether this leader has applied every earlier membership change and committed an entry in

@@ -18,8 +18,8 @@ use crate::errors::ProposeRejected;
 use crate::message::{Entry, EntryKind, Index, Message, NodeId, Payload};
 use crate::progress::Progress;
 use crate::quorum::{majority, majority_value};
-use crate::role::Transition;
 use crate::state::State;
+use crate::transition::Transition;
 
 /// The member that has won the current term's election.
 ///
