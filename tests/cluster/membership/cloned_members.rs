@@ -36,6 +36,10 @@ async fn outdated_copy_exits() {
     cluster.wait_ready(2, LONG_TIMEOUT).unwrap();
     put(&urls[2], "key", "real").await.unwrap();
 
+    // The leader may take an election timeout to dial the original again. Until then, a copy would
+    // receive its heartbeats, and halt before it has found the original.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+
     // A cloned VM has a new address, but may still advertise the original's.
     let same_url = format!("--initial-advertise-peer-urls={}", cluster.members[2].peer_url);
     assert_exits(&mut copies, &[], "is already running at");
