@@ -8,8 +8,8 @@ use tonic::transport::{Channel, Endpoint};
 /// A client's HTTP/2 stream window in bytes, equal to grpc-go's maximum. hyper's default of 2 MiB
 /// would limit a backup to 50 MB/s at a 40 ms round-trip time.
 pub const CLIENT_WINDOW: u32 = 16 << 20;
-/// The HTTP/2 stream window between members, in bytes. Only a snapshot can fill it, and a member
-/// receives one snapshot at a time.
+/// The largest HTTP/2 stream window between members, in bytes. Only a snapshot can fill it, and a
+/// member receives one snapshot at a time.
 pub const MEMBER_WINDOW: u32 = 64 << 20;
 
 /// Sets the per-stream flow-control window. The connection window is twice as large, so that one

@@ -102,7 +102,8 @@
 //! - Output queued for a socket: about 640 KiB per connection (`http2`), after which the connection
 //!   is no longer read.
 //! - Unread data: 2 MiB per RPC, after which the client must wait (`settings`). This window grows
-//!   up to eightfold, and peer windows are twice as large. A snapshot may have 64 MiB unread.
+//!   up to eightfold, and peer windows are twice as large. A snapshot may have 1/32 of the memory
+//!   limit unread, up to 64 MiB.
 //! - RPCs per connection: `--max-concurrent-streams`, after which the client must wait.
 //! - Message size: `--max-request-bytes` plus 512 KiB (`received message larger than max`).
 //! - The first message of a peer RPC: 64 KiB (`peer_call_body`).

@@ -5,12 +5,15 @@
 use super::keys::{prefix_request, put_keys, put_values, try_put_keys};
 use crate::binary;
 use crate::support::client::{get_request, kv, op, put, put_request, with_timeout};
-use crate::support::members::move_leader;
+use crate::support::members::{move_leader, wait_for_log_lines};
 use crate::support::timeouts::{LONG_TIMEOUT, TIMEOUT};
 use detcd_client::{Client, Config, Watch};
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::request_op::Request;
+use harness::usage::peak_rss_mib;
 use harness::{Cluster, eventually_async};
+use rand::distr::{Alphanumeric, SampleString};
+use rand::{SeedableRng, rngs::StdRng};
 
 /// Leaves about 27 MiB for a single request and 18 MiB for keys.
 const LITTLE_MEMORY: &str = "--memory-limit-bytes=67108864";
@@ -143,7 +146,7 @@ async fn follower_out_of_key_memory_exits_and_suggests_a_sufficient_limit() {
 
 /// Returns the peak RSS reported by the kernel, which includes any untracked memory.
 fn peak_mib(cluster: &Cluster) -> f64 {
-    harness::usage::peak_rss_mib(&cluster.pids())
+    peak_rss_mib(&cluster.pids())
 }
 
 /// A short transaction can refer to 100 MB of stored values, by rewriting them with `ignore_value`
@@ -187,4 +190,27 @@ async fn small_writes_do_not_load_all_values_into_memory() {
     })
     .await;
     assert!(peak_mib(&cluster) < before + 40.0, "from {before} to {}", peak_mib(&cluster));
+}
+
+/// The leader reads a snapshot faster than the follower writes and loads it, so the follower's
+/// flow-control window fills up.
+#[tokio::test]
+async fn snapshot_download_buffers_only_a_share_of_the_memory_limit() {
+    let flags = [LITTLE_MEMORY, "--election-timeout=5000", "--snapshot-catchup-entries=1"];
+    let mut cluster = Cluster::start(&binary(), 3, &flags).unwrap();
+    let urls = cluster.endpoints();
+    move_leader(&urls, 0).await;
+    let idle_mib = peak_rss_mib(&cluster.pids()[2..]);
+    cluster.kill(2).unwrap();
+
+    // Snapshots are compressed, so the values must be random.
+    let value = Alphanumeric.sample_string(&mut StdRng::seed_from_u64(1), 250_000);
+    for number in 0..400 {
+        put(&urls[0], &format!("a/{number}"), &value).await.unwrap();
+    }
+
+    cluster.spawn(2).unwrap();
+    wait_for_log_lines(&cluster, 2, &["snapshot installed"]);
+    let growth_mib = peak_rss_mib(&cluster.pids()[2..]) - idle_mib;
+    assert!(growth_mib < 32.0, "{growth_mib} MiB");
 }

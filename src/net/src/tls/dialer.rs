@@ -53,6 +53,7 @@ pub struct MemberDialer {
     tls: TlsConnector,
     reloader: Arc<Reloader>,
     options: SocketOptions,
+    window_bytes: u32,
     clock: Arc<dyn Clock>,
     failures: Failures,
 }
@@ -94,14 +95,15 @@ impl MemberDialer {
             tls,
             reloader,
             options: SocketOptions::default(),
+            window_bytes: MEMBER_WINDOW,
             clock,
             failures: Arc::default(),
         })
     }
 
-    /// Sets the socket options.
-    pub(crate) fn with_options(self, options: SocketOptions) -> MemberDialer {
-        MemberDialer { options, ..self }
+    /// Sets the socket options and the HTTP/2 stream window.
+    pub(crate) fn with_options(self, options: SocketOptions, window_bytes: u32) -> MemberDialer {
+        MemberDialer { options, window_bytes, ..self }
     }
 }
 
@@ -128,7 +130,7 @@ impl Connect for MemberDialer {
             _ => Endpoint::from_static("http://member"),
         };
 
-        Some(with_window(endpoint, MEMBER_WINDOW).connect_with_connector_lazy(Connector {
+        Some(with_window(endpoint, self.window_bytes).connect_with_connector_lazy(Connector {
             route: route.clone(),
             name: if url.is_secure() { Some(server_name(url)?) } else { None },
             options: self.options,

@@ -1,6 +1,6 @@
 //! Builds the TLS state for all of a server's ports from its configuration.
 
-use crate::connect::Connect;
+use crate::connect::{Connect, MEMBER_WINDOW};
 use crate::tls::certificate::{self, Usage};
 use crate::tls::chain::Roots;
 use crate::tls::checks::CertificatePolicy;
@@ -57,10 +57,11 @@ impl Ports {
         }
 
         let dialer = MemberDialer::new(tls, dialing, member_checks.clone(), clock)?;
+        let window_bytes = member_window(config.memory_limit_bytes);
         Ok(Ports {
             clients: server(tls, &tls.clients, clients, &client_checks)?,
             members: server(tls, &tls.members, members, &member_checks)?,
-            dialer: Arc::new(dialer.with_options(dialing_options(config))),
+            dialer: Arc::new(dialer.with_options(dialing_options(config), window_bytes)),
             files,
         })
     }
@@ -98,6 +99,13 @@ fn dialing_options(config: &Config) -> SocketOptions {
         None
     };
     SocketOptions { write_timeout: Some(config.raft_write_timeout), local, ..Default::default() }
+}
+
+/// Returns the HTTP/2 stream window for this memory limit. A snapshot's sender is usually faster
+/// than its receiver, so the window is full just when the receiver holds two states.
+fn member_window(memory_limit_bytes: Option<usize>) -> u32 {
+    let share_bytes = memory_limit_bytes.and_then(|limit| u32::try_from(limit / 32).ok());
+    share_bytes.unwrap_or(MEMBER_WINDOW).min(MEMBER_WINDOW)
 }
 
 /// Validates the files that `Ports::open` would read, without generating any certificate. Returns
