@@ -9,6 +9,7 @@ use crate::support::tools::{ctl, rejoin, restore, start_with_backup};
 use harness::{Cluster, Run, Wait, detcdctl, detcdutl, eventually, metrics};
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 /// Runs a command that must fail with `words`, and leave the data directory `dir` in place.
 fn assert_rejected(mut command: Command, dir: &Path, words: &str) {
@@ -106,7 +107,7 @@ async fn rejoin_rejects_the_cluster_of_a_wiped_founder() {
     let mut cluster = Cluster::start(&crate::binary(), 1, &[]).unwrap();
     let url = cluster.members[0].client_url.clone();
     let second = cluster.add().unwrap();
-    add_member(&url, &cluster.members[second].peer_url, false).await;
+    let old_id = add_member(&url, &cluster.members[second].peer_url, false).await;
     cluster.join(second, &[0]).unwrap();
     put(&url, "key", "value").await.unwrap();
 
@@ -122,8 +123,10 @@ async fn rejoin_rejects_the_cluster_of_a_wiped_founder() {
     let member = &cluster.members[second];
     assert_rejected(rejoin(&url, member), &member.dir, "has never had member");
 
-    // Nor does a member that was added at the same peer URL.
-    add_member(&url, &member.peer_url, true).await;
+    // Nor does a member that was added at the same peer URL. As in etcd, its ID is a hash of that
+    // URL and the time in seconds, and a fast machine gets here within the same second.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_ne!(add_member(&url, &member.peer_url, true).await, old_id);
     let members = ctl(&url, "member list");
     assert_rejected(rejoin(&url, member), &member.dir, "has never had member");
     assert_eq!(ctl(&url, "member list"), members);
