@@ -121,18 +121,42 @@ async fn rejoin_rejects_the_cluster_of_a_wiped_founder() {
         put(&url, "key", "other").await.unwrap();
     }
     let member = &cluster.members[second];
-    assert_rejected(rejoin(&url, member), &member.dir, "has never had member");
+    assert_rejected(rejoin(&url, member), &member.dir, "has never run in the cluster");
 
     // Nor does a member that was added at the same peer URL. As in etcd, its ID is a hash of that
     // URL and the time in seconds, and a fast machine gets here within the same second.
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_ne!(add_member(&url, &member.peer_url, true).await, old_id);
     let members = ctl(&url, "member list");
-    assert_rejected(rejoin(&url, member), &member.dir, "has never had member");
+    assert_rejected(rejoin(&url, member), &member.dir, "has never run in the cluster");
     assert_eq!(ctl(&url, "member list"), members);
 
     detcdutl().args(["set-aside", "move", "--data-dir"]).arg(&member.dir).run_ok();
     assert!(rejoin(&url, member).run_ok().contains("added as a learner"));
+}
+
+#[tokio::test]
+async fn rejoin_rejects_the_cluster_of_a_wiped_majority() {
+    let (mut cluster, urls) = start_three_members(&[]).await;
+    put(&urls[0], "key", "value").await.unwrap();
+
+    // The new cluster has the same IDs as the old one, and lists m2.
+    for member in 0..3 {
+        cluster.kill(member).unwrap();
+    }
+    wipe(&mut cluster, &[0, 1]);
+    for member in 0..2 {
+        cluster.spawn(member).unwrap();
+    }
+    for member in 0..2 {
+        cluster.wait_ready(member, LONG_TIMEOUT).unwrap();
+    }
+
+    let member = &cluster.members[2];
+    assert_rejected(rejoin(&urls[0], member), &member.dir, "has never run in the cluster");
+
+    detcdutl().args(["set-aside", "move", "--data-dir"]).arg(&member.dir).run_ok();
+    assert!(rejoin(&urls[0], member).run_ok().contains("added as a learner"));
 }
 
 #[tokio::test]

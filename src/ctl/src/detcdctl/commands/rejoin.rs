@@ -72,10 +72,10 @@ enum RejoinError {
     )]
     OtherMember { listed: u64, own: u64 },
     #[error(
-        "the cluster at --endpoints has never had member {0:x}, to which this data directory \
-         belongs. It may have been started anew on an empty disk, so this directory may hold data \
-         that it lacks: see docs/runbooks/disaster.md. Nothing was changed. To join that cluster \
-         without this data, first run `detcdutl set-aside move`"
+        "this data directory belongs to member {0:x}, which has never run in the cluster at \
+         --endpoints. That cluster may have been started anew on empty disks, so this directory \
+         may hold data that it lacks: see docs/runbooks/disaster.md. Nothing was changed. To join \
+         that cluster without this data, first run `detcdutl set-aside move`"
     )]
     OtherHistory(u64),
     #[error(
@@ -200,6 +200,12 @@ async fn check_owner<'a>(
     client: &mut Client,
     options: &Options,
 ) -> Result<Option<&'a Member>> {
+    // A majority of the initial members that restart on empty disks form a new cluster with the
+    // same IDs. It lists this member, but without the name that a member publishes when it starts.
+    if old.is_some_and(|old| !old.is_learner && old.name.is_empty()) {
+        return Err(RejoinError::OtherHistory(owner.member_id).into());
+    }
+
     // A backup that was restored on this member alone leaves it with another cluster ID.
     let cluster_id = listed.header.unwrap_or_default().cluster_id;
     if owner.cluster_id != cluster_id {
