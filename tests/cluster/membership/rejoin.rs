@@ -159,6 +159,20 @@ async fn rejoin_rejects_the_cluster_of_a_wiped_majority() {
     assert!(rejoin(&urls[0], member).run_ok().contains("added as a learner"));
 }
 
+/// The command runs as root, in a directory that the member's user can write.
+#[test]
+fn write_probe_does_not_follow_a_symlink() {
+    let (cluster, url) = start_with_spare_machine();
+    let member = &cluster.members[1];
+    let target = member.dir.with_extension("secret");
+    std::fs::write(&target, "secret").unwrap();
+    std::fs::create_dir_all(&member.dir).unwrap();
+    std::os::unix::fs::symlink(&target, member.dir.join("rejoin.tmp")).unwrap();
+
+    rejoin(&url, member).run_ok();
+    assert_eq!(std::fs::read_to_string(&target).unwrap(), "secret");
+}
+
 #[tokio::test]
 async fn checkpoint_identifies_the_owner_of_a_directory_without_a_wal() {
     let (mut cluster, backup) = start_with_backup().await;

@@ -94,7 +94,10 @@ impl MoveAside {
     pub(crate) fn check_writable(&self) -> Result<(), StorageError> {
         for dir in [absolute(&self.data_dir)?, self.wal_dir()?] {
             let probe = nearest_existing(&dir).join("rejoin.tmp");
-            match fs::write(&probe, "").and_then(|()| fs::remove_file(&probe)) {
+
+            // Root must not open an existing file, which could be another user's symlink.
+            let _usually_absent = fs::remove_file(&probe);
+            match fs::File::create_new(&probe).and_then(|_| fs::remove_file(&probe)) {
                 Err(error)
                     if !matches!(
                         error.kind(),
