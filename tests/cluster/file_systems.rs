@@ -6,9 +6,12 @@ use crate::support::client::{
     channel, keys_with_prefix, kv, leader, put, status, wait_writable, with_timeout,
 };
 use crate::support::files::{bytes_in, checkpoint_files, is_intact, last_segment};
-use crate::support::members::{move_leader, wait_for_log_lines, wait_for_state};
+use crate::support::members::{
+    assert_start_fails, move_leader, wait_for_log_lines, wait_for_state,
+};
 use crate::support::space::{alarms, assert_no_space, available_bytes};
 use crate::support::timeouts::LONG_TIMEOUT;
+use crate::support::tools::rejoin;
 use crate::support::values::{DATA_FILE_VALUES, VALUE_BYTES, check_values, compact};
 use crate::support::values::{defragment, delete_all, fill_data_files, put_values};
 use detcd_env::RealDisk;
@@ -344,16 +347,16 @@ fn last_file_with_ending(dir: &Path, ending: &str) -> PathBuf {
 }
 
 /// Corrupts the inode of each kind of file in a follower's data directory in turn. The member must
-/// restart with all of its values, and be able to lead.
+/// restart with all of its values, and be able to lead. Losing the end of the WAL needs a rejoin.
 #[tokio::test]
 #[ignore = "needs root"]
-async fn member_recovers_automatically_from_any_bad_inode() {
+async fn member_recovers_from_any_bad_inode() {
     let Some(volume) = Volume::of("ext4") else { return };
     let (mut cluster, _) = volume.start_cluster(3, &["--resident-bytes=0"]).await;
     let url = fill_data_files(&cluster, 0).await;
     let dir = cluster.members[0].dir.clone();
 
-    for part in ["/vote.0", "/reserve", "/lock", "/snap", ".tmp", ".run", ".manifest", ".wal"] {
+    for part in ["/vote.0", "/reserve", "/lock", "/snap", ".tmp", ".run", ".manifest"] {
         move_leader(&cluster.endpoints(), 1).await;
         cluster.kill(0).unwrap();
         // No temporary file normally exists, so create the one for the next manifest.
@@ -378,6 +381,18 @@ async fn member_recovers_automatically_from_any_bad_inode() {
         dir.join("member/reserve.1").exists()
     })
     .await;
+
+    let urls = cluster.endpoints();
+    move_leader(&urls, 1).await;
+    cluster.kill(0).unwrap();
+    volume.corrupt_inode(&last_segment(&dir));
+    assert_start_fails(&mut cluster, 0, &[], "detcdctl member rejoin");
+
+    rejoin(&urls[1], &cluster.members[0]).run_ok();
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, LONG_TIMEOUT).unwrap();
+    assert!(rejoin(&urls[1], &cluster.members[0]).run_ok().contains("has rejoined as a voter"));
+    check_values(&url, 0..DATA_FILE_VALUES).await;
 }
 
 #[tokio::test]
