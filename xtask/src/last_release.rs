@@ -30,6 +30,9 @@ pub(crate) fn package(sh: &Shell) -> Result<PathBuf> {
     let file = work("old.deb");
     let target = target_dir(sh);
     let _source = sh.push_dir(source_dir());
+
+    // The package includes license texts, which the release's own xtask collects.
+    cmd!(sh, "cargo xtask licenses").env("CARGO_TARGET_DIR", &target).run()?;
     cmd!(sh, "cargo deb --package detcd --no-build --profile dev --fast --output {file}")
         .env("CARGO_TARGET_DIR", target)
         .run()?;
