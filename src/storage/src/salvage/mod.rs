@@ -471,7 +471,8 @@ impl Log {
         if let Some(last) = self.last
             && self.continuity == Continuity::Broken
         {
-            self.entries.retain(|entry| entry.term <= last.term);
+            let kept = self.entries.iter().take_while(|entry| entry.term <= last.term).count();
+            self.entries.truncate(kept);
             self.commit = self.commit.min(self.end().index);
         }
     }
@@ -492,5 +493,27 @@ impl Log {
                 Loss::Entries { term: last.term, index: last.index }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(term: Term, index: Index) -> Part {
+        let data = bytes::Bytes::new();
+        Part::Record(Record::Entry(Entry { term, index, kind: EntryKind::Normal, data }))
+    }
+
+    /// Raft never writes a decreasing term, but a forged WAL can have one with valid checksums.
+    #[test]
+    fn dropping_an_overwritten_entry_leaves_no_gap() {
+        let mut log = Log::after(None);
+        for part in [entry(1, 1), entry(9, 2), entry(2, 3), Part::Gap, entry(2, 5)] {
+            log.add(part);
+        }
+
+        log.drop_overwritten();
+        assert_eq!(Vec::from_iter(log.entries.iter().map(|entry| entry.index)), [1]);
     }
 }
