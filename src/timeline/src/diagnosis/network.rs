@@ -40,11 +40,13 @@ pub(super) fn causes(evidence: &Evidence, others: &[Cause]) -> Vec<Cause> {
     for failure in &mut link_failures {
         rejection::explain_link_failure(evidence, failure);
 
-        // Packet loss can explain a short silence, or a longer one if round trips are also slow.
-        let is_amid_delays = delays
-            .iter()
-            .any(|delay| overlap(&(delay.from..delay.to), &(failure.from..failure.to)));
-        let certain_us = if is_amid_delays { LOSS_GAP_US } else { PARTITION_MIN_US };
+        // Packet loss can explain a short silence. It can explain a longer one if round trips are
+        // also slow, or if there is no other link that would show them.
+        let period = failure.from..failure.to;
+        let is_amid_delays = delays.iter().any(|delay| overlap(&(delay.from..delay.to), &period));
+        let is_only_link = links.iter().filter(|link| link.alive.overlaps(&period)).count() == 1;
+        let may_be_lossy = is_amid_delays || is_only_link;
+        let certain_us = if may_be_lossy { LOSS_GAP_US } else { PARTITION_MIN_US };
         if failure.kind == CauseKind::Partition && failure.to - failure.from < certain_us {
             failure.kind = CauseKind::Silence;
         }

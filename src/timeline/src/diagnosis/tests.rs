@@ -421,6 +421,19 @@ fn possible_packet_loss_is_not_a_certain_partition() {
 }
 
 #[test]
+fn silence_on_the_only_remaining_link_may_be_packet_loss() {
+    let causes_until = |end| {
+        let m0 = Process::new(0, 0..=40).has_silent_peer(2, 5..=40).has_silent_peer(1, 10..=end);
+        causes(&observe([m0, Process::new(1, 0..=40).has_silent_peer(2, 5..=40)]))
+    };
+
+    let short = causes_until(18);
+    assert!(short[1].starts_with("messages are lost between m0 and m1"), "{short:?}");
+    let long = causes_until(40);
+    assert!(long[1].starts_with("the network is partitioned between m0 and m1"), "{long:?}");
+}
+
+#[test]
 fn rejected_certificate_is_not_a_partition() {
     let others = || [0, 1].map(|member| Process::new(member, 0..=20).rejects(2, 10..=20));
     let mut observations = observe(others());
