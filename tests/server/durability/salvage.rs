@@ -5,13 +5,16 @@
 //! still knows where the log ended, or `Unknown` if the end of the log or the vote may be lost too.
 
 use crate::durability::disk::{shared, sim_disk};
+use crate::fixture::Machine;
 use bytes::Bytes;
 use detcd_env::Disk;
 use detcd_raft::{Entry, EntryKind, HardState, Loss};
+use detcd_server::ServerConfig;
 use detcd_storage::checkpoint::recover;
 use detcd_storage::manifest::Manifest;
 use detcd_storage::{
-    DataDir, Extent, Salvage, Vote, VoteFiles, Wal, WalBatch, WalMetadata, WalOptions, WalState,
+    DataDir, Extent, Salvage, SetAside, Vote, VoteFiles, Wal, WalBatch, WalMetadata, WalOptions,
+    WalState,
 };
 use futures::executor::block_on;
 use sim_machine::disk::SimDisk;
@@ -170,6 +173,44 @@ fn bad_sector_can_make_the_extent_of_the_loss_unknown() {
     let found = losses(log_offsets(256), SimDisk::make_unreadable);
 
     assert!(found.contains(&Loss::Unknown), "{found:?}");
+}
+
+/// Reading a megabyte one sector at a time would delay the repair by seconds on a slow disk.
+#[test]
+fn set_aside_copy_finds_a_bad_sector_with_few_reads() {
+    let disk = sim_disk(1);
+    let (dir, _) = open(&disk);
+    let name = Path::new("member/wal/0000000000000000-0000000000000001.wal");
+    let file = block_on(disk.create(&dir.root().join(name))).unwrap();
+    block_on(file.write_at(0, &vec![7; 1 << 20])).unwrap();
+    assert!(disk.make_unreadable(&dir.root().join(name), 300_000));
+
+    let copy = block_on(SetAside::new(&dir).save("bad sector")).unwrap();
+    let reads = disk.counters().reads;
+    assert!(reads < 100, "{reads} reads");
+
+    let copied = block_on(disk.open(&copy.join(name))).unwrap();
+    let bytes = block_on(copied.read(0, 1 << 20)).unwrap();
+    assert_eq!(bytes.iter().filter(|byte| **byte != 7).count(), 512);
+}
+
+/// Without a quorum, a new member writes nothing after it has created its WAL.
+#[tokio::test]
+async fn new_member_keeps_its_identity_if_the_wal_header_is_lost() {
+    let machine = Machine::with_manual_clock();
+    let mut config = ServerConfig { segment_bytes: 4096, ..ServerConfig::default() };
+    config.data_dir = "/data".into();
+    config.initial_cluster.push(("absent".into(), vec!["http://127.0.0.1:1".into()]));
+    let server = machine.run(machine.try_start(config.clone())).await.unwrap();
+    machine.stop(server).await;
+
+    let segment = Path::new("/data/member/wal/0000000000000000-0000000000000001.wal");
+    let mut bytes = machine.disk.contents(segment).unwrap();
+    bytes[..512].fill(0);
+    machine.disk.set_contents(segment, bytes);
+
+    let restarted = machine.run(machine.try_start(config)).await;
+    assert_eq!(restarted.err().map(|error| error.to_string()), None);
 }
 
 #[test]

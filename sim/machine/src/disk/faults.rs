@@ -74,6 +74,7 @@ impl Default for DiskFaults {
 pub struct DiskCounters {
     /// The number of attempted disk operations of all kinds in `Operation`. Reads do not count.
     pub operations: u64,
+    pub reads: u64,
     pub writes: u64,
     pub written_bytes: u64,
     pub syncs: u64,
