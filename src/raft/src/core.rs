@@ -300,12 +300,22 @@ impl RaftCore {
         self.state.log.compact(index);
     }
 
-    /// Returns whether the driver should install a verified snapshot at `index`.
+    /// Returns whether the driver should install a verified snapshot whose last entry has this
+    /// `index` and `term`.
     ///
     /// If `true`, the core stops handing out entries to apply. The driver finishes applying those
     /// it has, swaps the state machine and calls `install_snapshot`, or else calls `abort_install`.
-    /// If `false`, the log has already caught up to `index` and the driver discards the snapshot.
-    pub fn prepare_install(&mut self, index: Index) -> bool {
+    /// If `false`, the driver discards the snapshot: either the log has caught up to `index`, or
+    /// this member has halted and may hold the only copy of its entries.
+    pub fn prepare_install(&mut self, index: Index, term: Term) -> bool {
+        if matches!(self.role, Role::Halted) {
+            return false;
+        }
+        if self.state.log.conflicts_with_committed(index, term) {
+            self.halt_on_conflicting_snapshot();
+            return false;
+        }
+
         self.state.is_installing = index > self.state.log.commit();
         self.state.is_installing
     }
@@ -340,9 +350,7 @@ impl RaftCore {
         sender_term: Option<Term>,
     ) {
         if self.state.log.conflicts_with_committed(index, term) {
-            let violation =
-                Violation::Diverged { other: self.leader(), commit: self.commit_index() };
-            return self.transition(Transition::Halt(violation));
+            return self.halt_on_conflicting_snapshot();
         }
 
         // The snapshot may have been committed as late as the sender's term, so adopt that term as
@@ -488,6 +496,11 @@ impl RaftCore {
         self.role.transition(&mut self.state, transition);
     }
 
+    fn halt_on_conflicting_snapshot(&mut self) {
+        let violation = Violation::Diverged { other: self.leader(), commit: self.commit_index() };
+        self.transition(Transition::Halt(violation));
+    }
+
     fn as_leader(&self) -> Option<&Leader> {
         match &self.role {
             Role::Leader(leader) => Some(leader),
@@ -593,7 +606,7 @@ mod tests {
         let mut core = one_of_three();
         core.campaign();
         assert_eq!((core.term(), core.role()), (1, RoleKind::Candidate));
-        assert!(core.prepare_install(9));
+        assert!(core.prepare_install(9, 3));
 
         core.install_snapshot(
             9,
@@ -617,7 +630,7 @@ mod tests {
     fn leader_steps_down_when_it_installs_a_snapshot() {
         let mut core = one_of_three();
         core.campaign();
-        assert!(core.prepare_install(9));
+        assert!(core.prepare_install(9, 1));
         let seq = core.ready().write.unwrap().seq;
         core.persisted(seq);
         let payload = Payload::VoteResponse { granted: true };

@@ -278,8 +278,18 @@ impl Group {
         let removed = sender.removed().clone();
         let sender_term = Some(sender.term());
 
-        assert!(self.core(id).prepare_install(index), "nothing to install");
-        self.call(id, |core| core.install_snapshot(index, term, conf, removed, sender_term));
+        if self.prepare_install(id, index, term) {
+            self.call(id, |core| core.install_snapshot(index, term, conf, removed, sender_term));
+        }
+    }
+
+    fn prepare_install(&mut self, id: NodeId, index: Index, term: Term) -> bool {
+        let is_accepted = self.core(id).prepare_install(index, term);
+        if !is_accepted {
+            self.say(&format!("{id} discards the snapshot"));
+            self.call(id, |_| {});
+        }
+        is_accepted
     }
 
     fn send(&mut self, message: Message, verb: &str) {
@@ -493,10 +503,11 @@ impl goldenscript::Runner for Group {
             Command::Compact(id, index) => self.call(id, |core| core.compact(index)),
             Command::Install(id, index, term) => {
                 let conf = self.node(1).durable.conf_state.clone();
-                assert!(self.core(id).prepare_install(index), "nothing to install");
-                self.call(id, |core| {
-                    core.install_snapshot(index, term, conf, [].into(), Some(term))
-                });
+                if self.prepare_install(id, index, term) {
+                    self.call(id, |core| {
+                        core.install_snapshot(index, term, conf, [].into(), Some(term))
+                    });
+                }
             }
             Command::Timeout(id, member, ms) => {
                 self.call(id, |core| core.report_election_timeout(member, ms))

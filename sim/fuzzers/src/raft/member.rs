@@ -166,7 +166,7 @@ impl Member {
         let from = pending.from;
 
         if !pending.prepared {
-            pending.prepared = core.prepare_install(pending.state.index);
+            pending.prepared = core.prepare_install(pending.state.index, pending.state.term);
             if !pending.prepared {
                 self.install = None;
                 return Some(FinishedInstall { from, installed: false });

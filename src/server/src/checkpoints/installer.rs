@@ -129,12 +129,13 @@ async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), St
     // The state may have been found corrupt during the transfer.
     set_aside_if_distrusted(&owner.handles).await?;
 
-    let index = received.state.applied().index;
+    let last = received.state.applied();
     let (reply, allowed) = oneshot::channel();
-    let is_sent = owner.handles.inbox.send(Event::PrepareInstall { index, reply }).await.is_ok();
+    let prepare = Event::PrepareInstall { index: last.index, term: last.term, reply };
+    let is_sent = owner.handles.inbox.send(prepare).await.is_ok();
     if !is_sent || allowed.await != Ok(true) {
-        // The log caught up first or the server is stopping, so the received data files are no
-        // longer needed.
+        // The log caught up first, or the member has halted or is stopping, so the received data
+        // files are no longer needed.
         return Ok(());
     }
     replace_state(owner, received).await

@@ -80,10 +80,11 @@ pub(crate) enum Event {
     HoldApply {
         reply: oneshot::Sender<Option<Index>>,
     },
-    /// A complete snapshot up to this index was received. The response says whether to install it;
+    /// A complete snapshot up to this entry was received. The response says whether to install it;
     /// if so, `Install` or `AbortInstall` follows.
     PrepareInstall {
         index: Index,
+        term: Term,
         reply: oneshot::Sender<bool>,
     },
     AbortInstall,

@@ -228,8 +228,8 @@ impl Node {
             Event::CheckFiles(reply) => {
                 let _failed = self.outputs.log.send(LogJob::CheckFiles(reply));
             }
-            Event::PrepareInstall { index, reply } => {
-                let _gone = reply.send(self.core.prepare_install(index));
+            Event::PrepareInstall { index, term, reply } => {
+                let _gone = reply.send(self.core.prepare_install(index, term));
                 self.pause_apply_if_lost();
             }
             Event::HoldApply { reply } => self.hold_apply(reply),
