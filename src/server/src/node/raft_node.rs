@@ -117,8 +117,8 @@ pub(crate) struct Node {
     /// Proposals forwarded by peers, queued for the next replication round.
     forwarded: ForwardedProposals,
     rounds: Rounds,
-    /// The term of the last applied entry.
-    applied_term: Term,
+    /// The term of the last applied entry, if known.
+    applied_term: Option<Term>,
     /// Membership changes queued until the previous one completes.
     pub(super) conf_changes: VecDeque<QueuedConfChange>,
     health: HealthMonitor,
@@ -160,7 +160,7 @@ impl Node {
             unsent: VecDeque::new(),
             forwarded: ForwardedProposals::default(),
             rounds: Rounds::default(),
-            applied_term: 0,
+            applied_term: None,
             conf_changes: VecDeque::new(),
             membership,
             health,
@@ -492,9 +492,9 @@ impl Node {
     /// crashed would wait for the whole request timeout.
     fn resend_lost_proposals(&mut self, applied: Index) {
         // A proposal is known to be lost only once an entry from a later term is applied.
-        let term = self.core.term_at(applied).unwrap_or(0);
-        let previous_term = std::mem::replace(&mut self.applied_term, term);
-        if term <= previous_term {
+        let previous_term = std::mem::replace(&mut self.applied_term, self.core.term_at(applied));
+        let Some(term) = self.applied_term else { return };
+        if previous_term.is_some_and(|previous| term <= previous) {
             return;
         }
 
