@@ -9,8 +9,9 @@ use crate::message::{ConfState, Entry, HardState, Index, Loss, NodeId, Term};
 pub struct Config {
     /// This member's ID. It must not be 0.
     pub id: NodeId,
-    /// The election timeout. A follower campaigns after one to two times this many ticks without
-    /// hearing from a leader, or sooner if the leader is reported to be down.
+    /// The election timeout. The followers of a silent leader campaign in turn after this many
+    /// ticks, or sooner if it is reported to be down. A member that knows no leader waits for a
+    /// random one to two times as long.
     pub election_ticks: u32,
     /// The interval between heartbeats: at least 1, and less than `election_ticks`.
     pub heartbeat_ticks: u32,

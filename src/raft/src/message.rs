@@ -208,8 +208,8 @@ pub struct RejectHint {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs)] // The variants and figure 2 of the paper explain the fields.
 pub enum Payload {
-    /// Asks whether the receiver would vote for the sender. Changes nothing at the receiver
-    /// (thesis, section 9.6).
+    /// Asks whether the receiver would vote for the sender. Changes neither the receiver's term nor
+    /// its vote (thesis, section 9.6).
     PreVote { last_index: Index, last_term: Term },
     /// The response to `PreVote`.
     PreVoteResponse { granted: bool },

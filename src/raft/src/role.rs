@@ -11,9 +11,9 @@
 //! - Without pre-vote, and in a leadership transfer, a campaign starts as a `Candidate`.
 //! - A campaign that times out starts over. The new `PreCandidate` can still become the leader if
 //!   late votes complete the old campaign's quorum.
-//! - A higher term or another member's claim to leadership makes any role a `Follower`. `step`
-//!   checks for both before it calls a handler.
-//! - So does a lost election, and a leader's loss of contact with a quorum.
+//! - A higher term makes any role a `Follower`, and another member's claim to lead the current
+//!   term ends a campaign. `step` checks for both before it calls a handler.
+//! - A lost election and a leader's loss of contact with a quorum also lead to `Follower`.
 //! - A fatal [`Violation`] makes any role `Halted`, which is final.
 
 use crate::candidate::{Candidate, PreCandidate};
@@ -111,7 +111,7 @@ impl Role {
         self.transition(state, transition);
     }
 
-    /// Leaves the protocol for good, and withdraws the promises that have not been sent yet.
+    /// Leaves the protocol for good, and withdraws the promises that are not yet in a `Write`.
     fn halt(&mut self, state: &mut State, violation: Violation) {
         assert!(violation.halts(), "{violation:?} is no reason to halt");
         self.replace(state, Role::Halted);

@@ -305,7 +305,7 @@ impl Node {
     }
 
     /// Whether this process is exiting in favor of another one with its member ID. The core then
-    /// receives no messages, ticks or proposals, so that it has no effect on the cluster.
+    /// receives no messages, ticks or client writes.
     fn is_superseded(&self) -> bool {
         self.handles.copy_detector.is_superseded.get()
     }
