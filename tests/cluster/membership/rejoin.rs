@@ -159,6 +159,37 @@ async fn rejoin_rejects_the_cluster_of_a_wiped_majority() {
     assert!(rejoin(&urls[0], member).run_ok().contains("added as a learner"));
 }
 
+#[tokio::test]
+async fn rejoin_keeps_the_old_member_if_there_is_another_learner() {
+    let (mut cluster, urls) = start_three_members(&[]).await;
+    move_leader(&urls, 0).await;
+    let learner_id = add_member(&urls[0], &unused_url(), /* is_learner */ true).await;
+    let members = ctl(&urls[0], "member list");
+    cluster.kill(2).unwrap();
+
+    let member = &cluster.members[2];
+    assert_rejected(rejoin(&urls[0], member), &member.dir, "accepts only one");
+    assert_eq!(ctl(&urls[0], "member list"), members);
+
+    ctl(&urls[0], &format!("member remove {learner_id:x}"));
+    assert!(rejoin(&urls[0], member).run_ok().contains("added as a learner"));
+}
+
+#[tokio::test]
+async fn rejoin_adds_a_second_learner_once_the_old_member_is_removed() {
+    let (mut cluster, urls) = start_three_members(&["--max-learners=2"]).await;
+    move_leader(&urls, 0).await;
+    add_member(&urls[0], &unused_url(), /* is_learner */ true).await;
+    cluster.kill(2).unwrap();
+
+    let mut command = rejoin(&urls[0], &cluster.members[2]);
+    let error = command.run().stderr;
+    let advice = error.split('`').nth(1).unwrap();
+    ctl(&urls[0], advice.strip_prefix("detcdctl ").unwrap());
+
+    assert!(command.run_ok().contains("added as a learner"));
+}
+
 /// The command runs as root, in a directory that the member's user can write.
 #[test]
 fn write_probe_does_not_follow_a_symlink() {

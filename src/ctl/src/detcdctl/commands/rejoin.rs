@@ -90,6 +90,12 @@ enum RejoinError {
          Otherwise start it first. Nothing was changed"
     )]
     OtherIsDown { id: u64, urls: String },
+    #[error(
+        "member {learner:x} is a learner, and by default a cluster accepts only one. Promote or \
+         remove it first. Nothing was changed. If --max-learners allows another, run `detcdctl \
+         member remove {old:x}` and repeat this command"
+    )]
+    OtherLearner { learner: u64, old: u64 },
     #[error("`{0}` failed. Start the member, and repeat this command to promote it")]
     StartFailed(String),
     #[error(
@@ -130,6 +136,7 @@ pub(super) async fn rejoin(args: Rejoin, peer_urls: Vec<String>, options: &Optio
 
     if let Some(old) = replaced {
         check_stopped(old, options).await?;
+        check_no_other_learner(old, &listed.members)?;
         call_when_healthy(&mut client, MemberRemoveRequest { id: old.id }).await?;
         println!("Member {:x} removed.", old.id);
     }
@@ -276,6 +283,15 @@ async fn check_stopped(member: &Member, options: &Options) -> Result<()> {
             return Err(RejoinError::RunsElsewhere(member.id).into());
         }
         sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Checks that a learner can take the place of `old`, whose removal cannot be undone. Clients
+/// cannot see `--max-learners`, so this assumes its default.
+fn check_no_other_learner(old: &Member, members: &[Member]) -> Result<()> {
+    match members.iter().find(|member| member.is_learner && member.id != old.id) {
+        Some(learner) => Err(RejoinError::OtherLearner { learner: learner.id, old: old.id }.into()),
+        None => Ok(()),
     }
 }
 
