@@ -190,6 +190,25 @@ async fn rejoin_adds_a_second_learner_once_the_old_member_is_removed() {
     assert!(command.run_ok().contains("added as a learner"));
 }
 
+#[tokio::test]
+async fn rejoin_rejects_the_peer_urls_of_several_members() {
+    let (mut cluster, urls) = start_three_members(&[]).await;
+    move_leader(&urls, 0).await;
+    let members = ctl(&urls[0], "member list");
+
+    // Stop the first listed of the two followers, so that it is also the first match.
+    let mut followers = [1, 2];
+    followers.sort_by_key(|follower| members.find(&cluster.members[*follower].peer_url));
+    cluster.kill(followers[0]).unwrap();
+
+    let [stopped, running] = followers.map(|follower| &cluster.members[follower]);
+    let peer_urls = format!("{},{}", stopped.peer_url, running.peer_url);
+    let command = rejoin_with(&urls[0], &stopped.dir, &peer_urls);
+
+    assert_rejected(command, &stopped.dir, "matches both");
+    assert_eq!(ctl(&urls[0], "member list"), members);
+}
+
 /// The command runs as root, in a directory that the member's user can write.
 #[test]
 fn write_probe_does_not_follow_a_symlink() {

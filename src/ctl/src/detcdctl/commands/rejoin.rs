@@ -61,6 +61,11 @@ enum RejoinError {
     )]
     NoMetrics(u64),
     #[error(
+        "--peer-urls matches both member {0:x} and member {1:x}. List only this machine's peer \
+         URLs. Nothing was changed"
+    )]
+    SeveralMembers(u64, u64),
+    #[error(
         "this data directory belongs to member {id:x}, whose peer URLs are {urls}. Either it is a \
          stale copy (docs/operations/copies.md), or --peer-urls is wrong. Nothing was changed"
     )]
@@ -121,7 +126,7 @@ pub(super) async fn rejoin(args: Rejoin, peer_urls: Vec<String>, options: &Optio
     // A linearizable request proves that the cluster has a quorum.
     let listed = client.call(MemberListRequest { linearizable: true }).await?;
     let cluster_id = listed.header.unwrap_or_default().cluster_id;
-    let old = member_at(&listed.members, &peer_urls);
+    let old = member_at(&listed.members, &peer_urls)?;
 
     let locks = lock(&args.directories).await?;
     let replaced = match args.directories.owner().await {
@@ -158,9 +163,16 @@ pub(super) async fn rejoin(args: Rejoin, peer_urls: Vec<String>, options: &Optio
     promote(&new, &mut client, options).await
 }
 
-/// The member that has any of these peer URLs.
-fn member_at<'a>(members: &'a [Member], peer_urls: &[String]) -> Option<&'a Member> {
-    members.iter().find(|member| member.peer_ur_ls.iter().any(|url| peer_urls.contains(url)))
+/// The member that has any of these peer URLs. Fails if there are several, because the cluster
+/// would reject the new member only after the old one had been removed.
+fn member_at<'a>(members: &'a [Member], peer_urls: &[String]) -> Result<Option<&'a Member>> {
+    let mut matching =
+        members.iter().filter(|member| member.peer_ur_ls.iter().any(|url| peer_urls.contains(url)));
+
+    match (matching.next(), matching.next()) {
+        (Some(first), Some(second)) => Err(RejoinError::SeveralMembers(first.id, second.id).into()),
+        (member, _) => Ok(member),
+    }
 }
 
 /// Locks the directories. Returns `None` if a process keeps using them.
