@@ -5,8 +5,8 @@
 //! apply, and in which order. Time is measured in ticks and sizes in bytes.
 //!
 //! Requests that cannot currently be served fail with [`ProposeRejected`] or [`TransferRejected`].
-//! A broken Raft guarantee is reported as a [`Violation`]. The core panics if the driver violates
-//! its contract.
+//! A broken Raft guarantee is reported as a [`Violation`]. The core panics if it detects that the
+//! driver has violated its contract.
 //!
 //! The design follows the Raft paper, Ongaro's thesis and etcd/raft. See `README.md` for the
 //! driver's contract and an example, and `docs/internals/raft.md` for the rules and their

@@ -60,7 +60,7 @@ impl Entry {
 /// The state, besides the log, that must survive a crash.
 ///
 /// Term and vote are written atomically, because a crash between the two could let a member vote
-/// twice. `commit` only speeds up recovery, so losing its latest updates is harmless.
+/// twice. `commit` mostly speeds up recovery, so a crash may lose its latest updates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HardState {
     /// The latest term that this member has seen.

@@ -43,7 +43,7 @@ pub struct ReadState {
 /// The driver fetches a snapshot at `index` or later from `from`, verifies it, and calls
 /// `RaftCore::prepare_install`. If that returns `true`, the driver swaps the state machine and
 /// calls `install_snapshot`; no entries are handed out in the meantime. If it returns `false`, the
-/// log has already caught up and the driver discards the snapshot.
+/// log has already caught up or the member has halted, and the driver discards the snapshot.
 ///
 /// The leader repeats the offer every election timeout until the transfer is reported as finished,
 /// so a driver that is already fetching from `from` should ignore it.

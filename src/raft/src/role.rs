@@ -11,8 +11,8 @@
 //! - Without pre-vote, and in a leadership transfer, a campaign starts as a `Candidate`.
 //! - A campaign that times out starts over. The new `PreCandidate` can still become the leader if
 //!   late votes complete the old campaign's quorum.
-//! - A higher term makes any role a `Follower`, and another member's claim to lead the current
-//!   term ends a campaign. `step` checks for both before it calls a handler.
+//! - Adopting a higher term makes any role a `Follower`, and another member's claim to lead the
+//!   current term ends a campaign. `step` checks for both before it calls a handler.
 //! - A lost election and a leader's loss of contact with a quorum also lead to `Follower`.
 //! - A fatal [`Violation`] makes any role `Halted`, which is final.
 
