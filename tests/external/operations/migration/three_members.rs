@@ -31,7 +31,7 @@ pub(super) fn run(etcd: &Path, etcdctl: &Path, dir: &Path) -> Result<()> {
 
 /// An empty detcd that replaces an etcd member must neither join nor bootstrap a cluster.
 fn check_that_servers_do_not_mix(cluster: &mut Cluster) -> Result<()> {
-    cluster.kill(2)?;
+    stop_etcd(cluster, 2)?;
     let empty_dir = format!("--data-dir={}.empty", cluster.members[2].dir.display());
 
     for state in ["--initial-cluster-state=existing", "--initial-cluster-state=new"] {
@@ -45,9 +45,9 @@ fn check_that_servers_do_not_mix(cluster: &mut Cluster) -> Result<()> {
 
 /// Starts detcd on each etcd data directory with kubeadm's settings and follows the printed hint.
 fn follow_the_advice(cluster: &mut Cluster, backup: &Path) -> Result<()> {
-    for index in 0..MEMBERS {
-        cluster.kill(index)?;
-    }
+    // The previous step has stopped m2.
+    stop_etcd(cluster, 0)?;
+    stop_etcd(cluster, 1)?;
 
     for index in 0..MEMBERS {
         let log = log_of_failed_startup(cluster, index, &[&kubeadm_members(cluster, index)])?;
@@ -109,6 +109,14 @@ fn start_as_one_cluster(cluster: &mut Cluster) -> Result<()> {
         let found = ctl(cluster, index, &["get", "key", "--prefix", "--print-value-only"])?;
         ensure!(found == "saved\nwritten\n", "m{index} has {found:?}");
     }
+    Ok(())
+}
+
+/// Shuts an etcd member down gracefully. etcd commits its database only every 100 ms, so SIGKILL
+/// can leave a new member's database without the member list that the advice is based on.
+fn stop_etcd(cluster: &mut Cluster, index: usize) -> Result<()> {
+    cluster.terminate(index)?;
+    cluster.wait_exit(index, TIMEOUT)?.with_context(|| format!("m{index} did not shut down"))?;
     Ok(())
 }
 
