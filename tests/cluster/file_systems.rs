@@ -178,9 +178,12 @@ async fn wait_for_no_space(url: &str) {
         .await;
     assert_no_space("a put on a full disk", put(url, "a", "b").await);
 
+    // A leader with a full disk transfers its leadership, so there may briefly be no leader.
+    eventually_async(LONG_TIMEOUT, "the member is healthy apart from NOSPACE", async || {
+        http::get_async(url, "/health?exclude=NOSPACE").await.status == 200
+    })
+    .await;
     assert_eq!(http::get_async(url, "/health").await.status, 503);
-    let without_space = http::get_async(url, "/health?exclude=NOSPACE").await;
-    assert_eq!(without_space.status, 200, "{}", without_space.body);
 }
 
 #[tokio::test]
@@ -260,8 +263,14 @@ async fn member_starts_reads_and_deletes_on_a_completely_full_disk() {
         put_values(&url, 0..count).await.unwrap();
 
         for _ in 0..2 {
-            volume.fill_leaving(0);
+            // Space can become free after a fill, for example if a checkpoint deletes a segment.
+            eventually_async(LONG_TIMEOUT, "the disk stays full", async || {
+                volume.fill_leaving(0);
+                put(&url, "a", "b").await.is_err()
+            })
+            .await;
             wait_for_no_space(&url).await;
+
             let nothing = pb::DeleteRangeRequest { key: "none".into(), ..Default::default() };
             with_timeout(kv(&url).delete_range(nothing)).await.expect("delete should succeed");
             volume.fill_leaving(0);
