@@ -179,8 +179,10 @@ async fn wait_for_no_space(url: &str) {
     assert_no_space("a put on a full disk", put(url, "a", "b").await);
 
     // A leader with a full disk transfers its leadership, so there may briefly be no leader.
-    eventually_async(LONG_TIMEOUT, "the member is healthy apart from NOSPACE", async || {
-        http::get_async(url, "/health?exclude=NOSPACE").await.status == 200
+    eventually_async(LONG_TIMEOUT, "the member has a leader", async || {
+        let health = http::get_async(url, "/health?exclude=NOSPACE").await;
+        assert!(health.status == 200 || health.body.contains("RAFT NO LEADER"), "{}", health.body);
+        health.status == 200
     })
     .await;
     assert_eq!(http::get_async(url, "/health").await.status, 503);
