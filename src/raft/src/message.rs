@@ -60,7 +60,8 @@ impl Entry {
 /// The state, besides the log, that must survive a crash.
 ///
 /// Term and vote are written atomically, because a crash between the two could let a member vote
-/// twice. `commit` mostly speeds up recovery, so a crash may lose its latest updates.
+/// twice. `commit` is written lazily, because the leader resends it after a crash. See
+/// `RaftCore::persist_commit` for the exception.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HardState {
     /// The latest term that this member has seen.
