@@ -45,6 +45,7 @@ mod search_domains;
 mod secrets;
 mod signal;
 mod sync_thread;
+pub mod text;
 mod threshold;
 mod uncached;
 mod utc;
