@@ -499,10 +499,12 @@ impl Ledger {
     fn update_leadership(&mut self) -> Leadership {
         // A partition cuts its links one by one, all at the same moment. Only the result counts: a
         // follower that was the first to lose the leader has not fallen behind the others.
+        // An ongoing item is an injected fault and not such a consequence, so it stays.
         let now = self.now;
         let isolated_members = self.cut_from(self.leader);
         self.items.retain(|item| {
             !(item.cause == Cause::Behind
+                && !item.is_ongoing()
                 && item.since == now
                 && item.members & !isolated_members == 0)
         });
@@ -589,5 +591,28 @@ impl Ledger {
         if self.conditions.periods.is_empty() || condition != self.condition() {
             self.conditions.periods.push((self.now..self.now, condition));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sim_machine::time::SECOND;
+
+    #[test]
+    fn stalled_snapshot_transfer_outlasts_a_cut_link_to_the_leader() {
+        let timing = Timing { election: SECOND / 10, ..Timing::default() };
+        let mut ledger = Ledger::new(timing, 3, 3);
+        ledger.end(Cause::Down, ALL);
+        ledger.elected(1);
+        ledger.advance(SECOND);
+
+        ledger.add_cause(Cause::CutFrom(1), 1 << 0, 0);
+        ledger.add_cause(Cause::Behind, 1 << 0, 5 * SECOND);
+        ledger.advance(5 * SECOND);
+        assert!(!ledger.condition().is_fault_free(0));
+
+        ledger.advance(7 * SECOND);
+        assert!(ledger.condition().is_fault_free(0));
     }
 }
