@@ -144,9 +144,7 @@ impl Scrape {
         let event_log = cluster.event_log().lock();
         let in_cluster = if event_log.voters().len() > 1 { GROWTH_IN_CLUSTER } else { &[] };
         for (name, growth_min) in GROWTH.iter().chain(in_cluster) {
-            // A labeled counter has no series until its first increment, so only the second scrape
-            // must have it.
-            let growth = self.0.value(name)? - before.0.value(name).unwrap_or(0.0);
+            let growth = self.0.increase(&before.0, name)?;
             if growth < *growth_min {
                 return Err(MetricsError::TooLittleGrowth {
                     name,

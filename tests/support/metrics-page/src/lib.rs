@@ -96,6 +96,18 @@ impl MetricsPage {
         let sum = matching.map(|sample| sample.value).reduce(|sum, value| sum + value);
         sum.ok_or_else(|| Error::Missing(selector.to_string()))
     }
+
+    /// The total growth since `before` of the series that match `selector`. A new series grows
+    /// from 0, and one that was deleted meanwhile, such as a removed peer's, does not count.
+    ///
+    /// # Errors
+    /// Fails with [`Error::Missing`] if no series of this page matches.
+    pub fn increase(&self, before: &MetricsPage, selector: &str) -> Result<f64, Error> {
+        let still_exists = |old: &&Sample| self.samples.iter().any(|new| new.series == old.series);
+        let earlier = before.samples.iter().filter(|sample| sample.matches(selector));
+        let earlier_sum: f64 = earlier.filter(still_exists).map(|sample| sample.value).sum();
+        Ok(self.value(selector)? - earlier_sum)
+    }
 }
 
 fn name_of(series: &str) -> &str {
@@ -129,6 +141,14 @@ calls_pending 0
         assert_eq!(page.value(r#"calls{code="OK"}"#), Ok(7.5));
         assert_eq!(page.value(r#"calls{method="a, b",code="OK"}"#), Ok(4.5));
         assert_eq!(page.value(r#"calls{method=""}"#), Ok(10.0));
+    }
+
+    #[test]
+    fn increase_counts_new_series_but_not_deleted_ones() {
+        let before = MetricsPage::parse(200, "sent{to=\"a\"} 10\nsent{to=\"b\"} 500").unwrap();
+        let after = MetricsPage::parse(200, "sent{to=\"a\"} 13\nsent{to=\"c\"} 4").unwrap();
+
+        assert_eq!(after.increase(&before, "sent"), Ok(7.0));
     }
 
     #[test]
