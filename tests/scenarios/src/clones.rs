@@ -174,6 +174,27 @@ fn old_directory_with_a_gap_in_its_log_halts() {
     assert_old_directory_halts_while_the_moved_member_is_down(/* has_gap */ true);
 }
 
+/// Only the leader has the acknowledgments that reveal the old directory. Under another leader it
+/// would catch up, and acknowledge writes that the member's current directory lacks.
+#[test]
+fn leader_does_not_transfer_to_a_follower_that_alone_reaches_an_old_directory() {
+    Scenario::new().run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        let old_directory = cluster.copy_disk(2);
+        put_keys(&cluster.client(2), 3).await;
+
+        cluster.roll_back_disk(2, &old_directory);
+        sleep(secs(2)).await;
+        let partition = cluster.partition(&[0], &[2]);
+        cluster.restart(2);
+        sleep(secs(20)).await;
+        assert_eq!(cluster.current_leader(), Some(0));
+
+        partition.end();
+        assert!(cluster.wait_for_exit(2).await.contains(LOST_ENTRIES));
+    });
+}
+
 /// The old directory and m1 both lack the last writes, and would otherwise form a quorum.
 #[test]
 fn old_directory_exits_while_the_cluster_has_no_leader() {

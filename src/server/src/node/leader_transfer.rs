@@ -131,6 +131,7 @@ impl LeaderView {
                 // Better connectivity is not worth a leader with a slow disk.
                 Duration::from_millis(health.disk_wait_ms) < self.election_timeout / 3
                     && self.reconnects_all(voter)
+                    && !self.reaches_unverified_process(voter)
             }
         }
     }
@@ -159,6 +160,17 @@ impl LeaderView {
         self.others.iter().any(|other| self.is_lost(other) && has_link(other.id))
             && self.working_followers().all(|other| other.id == voter.id || has_link(other.id))
             && running.all(|member| member.id == voter.id || has_link(member.id))
+    }
+
+    /// Whether `voter` reaches a lost voter whose process may have started since the leader's last
+    /// contact. That process may run on an old data directory, and only this leader has the
+    /// acknowledgments that would halt it.
+    fn reaches_unverified_process(&self, voter: &Voter) -> bool {
+        self.reached_by(voter).any(|link| {
+            self.other(link.id).is_some_and(|other| {
+                self.is_lost(other) && Duration::from_millis(link.connected_ms) < other.silence
+            })
+        })
     }
 
     /// Whether `voter` forms a quorum with those of its peers for which `counts` holds.
@@ -370,6 +382,18 @@ mod tests {
 
         // Member 2 reaches member 3 again, but the link is stable only after six seconds.
         view.health(2).reached.push(ReachedMember { id: 3, connected_ms: 5000 });
+        assert_eq!(choose(&view), None);
+    }
+
+    #[test]
+    fn lost_voter_that_has_restarted_prevents_an_optional_transfer() {
+        let mut view = cluster(5);
+        view.partition_from_leader(4);
+        view.partition_from_leader(5);
+        assert_eq!(choose(&view), Some((3, Reason::VoterLost)));
+
+        // The links of member 5 are now younger than its last message to the leader.
+        view.voter(5).silence = 2 * LONG;
         assert_eq!(choose(&view), None);
     }
 
