@@ -320,6 +320,13 @@ impl RaftCore {
         self.state.is_installing
     }
 
+    /// Halts this member because a snapshot contradicts its committed entries. The driver calls
+    /// this if the snapshot's contents show that, since two histories can have the same terms.
+    pub fn halt_on_conflicting_snapshot(&mut self) {
+        let violation = Violation::Diverged { other: self.leader(), commit: self.commit_index() };
+        self.transition(Transition::Halt(violation));
+    }
+
     /// Stops handing out entries because the state machine is corrupt and must be replaced by a
     /// snapshot. Returns the minimum acceptable snapshot index.
     ///
@@ -494,11 +501,6 @@ impl RaftCore {
 
     pub(crate) fn transition(&mut self, transition: Transition) {
         self.role.transition(&mut self.state, transition);
-    }
-
-    fn halt_on_conflicting_snapshot(&mut self) {
-        let violation = Violation::Diverged { other: self.leader(), commit: self.commit_index() };
-        self.transition(Transition::Halt(violation));
     }
 
     fn as_leader(&self) -> Option<&Leader> {

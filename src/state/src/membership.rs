@@ -68,6 +68,12 @@ pub fn cluster_id(member_ids: impl IntoIterator<Item = u64>) -> u64 {
     id_from_hash(hash)
 }
 
+/// Whether `member` has ever run. It publishes its client URLs on its first startup, and they never
+/// become empty, because an empty `--advertise-client-urls` means the default.
+pub fn has_run(member: &Member) -> bool {
+    !member.client_urls.is_empty()
+}
+
 fn id_from_hash(hash: Sha1) -> u64 {
     let digest = hash.finalize();
     u64::from_be_bytes(digest[..8].try_into().expect("a SHA-1 has twenty bytes"))
@@ -93,6 +99,12 @@ impl Members {
     pub fn of(initial_members: impl IntoIterator<Item = Member>) -> Members {
         let members = initial_members.into_iter().map(|member| (member.id, member)).collect();
         Members { members, ..Members::default() }
+    }
+
+    /// Adds the IDs of removed members, such as those reported by a peer.
+    pub fn with_removed(mut self, removed: impl IntoIterator<Item = u64>) -> Members {
+        self.removed.extend(removed);
+        self
     }
 
     /// All members, sorted by ID.
@@ -174,6 +186,19 @@ impl Members {
     /// Starts a downgrade to a version, or cancels it if `target` is empty.
     pub(crate) fn set_downgrade_target(&mut self, target: &str) {
         self.downgrade_target = target.to_string();
+    }
+
+    /// Whether `later` can be the membership at the same or a later index of the same log. In one
+    /// history, a known ID stays listed or removed, and a member that has run stays so.
+    ///
+    /// Members that bootstrap again on empty disks get their former IDs, so this is the only way to
+    /// tell their new cluster from the old one.
+    pub fn may_precede(&self, later: &Members) -> bool {
+        let is_kept = |member: &Member| match later.get(member.id) {
+            Some(listed) => has_run(listed) || !has_run(member),
+            None => later.is_removed(member.id),
+        };
+        self.removed.is_subset(&later.removed) && self.iter().all(is_kept)
     }
 
     /// Validates a membership change. All members check it against the same state at the same log

@@ -10,7 +10,8 @@
 //! A crash before step 2 leaves the old state intact. After a later crash, startup completes the
 //! installation (`finish_install` in `storage/checkpoint/mod.rs`).
 //!
-//! If the old state is quarantined, its files are set aside before step 1.
+//! Before step 1, the member halts if the checkpoint belongs to another history. If the old state is
+//! quarantined, and so can't show that, its files are set aside instead.
 //!
 //! Each data file is loaded as soon as it arrives, so the sender sees progress almost until the
 //! end. This matters because the sender retains its log only while the receiver makes progress.
@@ -31,7 +32,7 @@ use detcd_env::recorder;
 use detcd_env::recorder::Transfer as Step;
 use detcd_proto::raftpb::{FetchSnapshotRequest, SnapshotChunk};
 use detcd_raft::{Index, NodeId, SnapshotOffer, Term};
-use detcd_state::apply::{StateMachine, compatibility, recorded_hash};
+use detcd_state::apply::{StateMachine, compatibility, recorded_hash, recorded_members};
 use detcd_state::mvcc::{Restored, Revision};
 use detcd_storage::data_file::{DataFile, DataFileMeta};
 use detcd_storage::manifest::Manifest;
@@ -60,6 +61,8 @@ enum FetchError {
     Storage(StorageError),
     /// The state does not fit in this member's memory.
     Memory(KeyMemoryExceeded),
+    /// This member has halted because the checkpoint belongs to another history, or is stopping.
+    Halted,
 }
 
 impl From<LoadError> for FetchError {
@@ -329,6 +332,7 @@ async fn download(
                 return Ok(true);
             }
             Err(FetchError::Storage(error)) => return Err(error),
+            Err(FetchError::Halted) => return Ok(false),
             Err(FetchError::Memory(error)) => {
                 handles.lifecycle.stop(StopReason::Failed(error.to_string()));
                 return Ok(false);
@@ -382,6 +386,7 @@ impl Transfer {
         while !data.is_empty() {
             if self.manifest.is_none() {
                 if let Some(bytes) = self.take_head(&mut data, owner)? {
+                    self.check_history(&owner.handles).await?;
                     set_aside_if_distrusted(&owner.handles).await.map_err(FetchError::Storage)?;
                     owner.make_space_for(bytes).await?;
                 }
@@ -447,6 +452,19 @@ impl Transfer {
         self.loader = Some(Loader::new(&owner.handles.files, restored, bytes, records, budget));
         self.manifest = Some(manifest);
         Ok(Some(bytes))
+    }
+
+    /// Checks that the received manifest continues this member's history.
+    async fn check_history(&self, handles: &CheckpointHandles) -> Result<(), FetchError> {
+        let manifest = self.manifest.as_ref().expect("manifest should be complete");
+        // `into_state` rejects a checkpoint whose membership can't be decoded.
+        let Some(members) = recorded_members(&manifest.sections) else { return Ok(()) };
+
+        let (reply, is_same_history) = oneshot::channel();
+        let index = manifest.applied_index;
+        let check = Event::CheckHistory { index, members: Box::new(members), reply };
+        let _stopping = handles.inbox.send(check).await;
+        if is_same_history.await == Ok(true) { Ok(()) } else { Err(FetchError::Halted) }
     }
 
     /// Starts to receive the next data file that the manifest lists.

@@ -5,6 +5,7 @@ use detcd_proto::{Result, raftpb};
 use detcd_raft::{ConfState, Index, Message, NodeId, Term};
 use detcd_state::apply::{Position, StateMachine};
 use detcd_state::auth::Identity;
+use detcd_state::membership::Members;
 use detcd_storage::data_file::DataFileMeta;
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
@@ -79,6 +80,13 @@ pub(crate) enum Event {
     /// applying. Followed by `Install` or `AbortInstall`.
     HoldApply {
         reply: oneshot::Sender<Option<Index>>,
+    },
+    /// A snapshot at `index` with this membership is arriving. The response says whether it may
+    /// belong to this member's history; if not, the member halts.
+    CheckHistory {
+        index: Index,
+        members: Box<Members>,
+        reply: oneshot::Sender<bool>,
     },
     /// A complete snapshot up to this entry was received. The response says whether to install it;
     /// if so, `Install` or `AbortInstall` follows.

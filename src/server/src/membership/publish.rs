@@ -9,6 +9,7 @@ use crate::service::Proposer;
 use crate::state::State;
 use detcd_proto::raftpb::{ClusterVersion, MemberAttributes};
 use detcd_state::apply::request::Op;
+use detcd_state::membership::has_run;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,14 +58,17 @@ impl Publisher {
         }
     }
 
-    /// Catches up before replacing published client URLs. An outdated copy of the member cannot
-    /// catch up, and must not direct clients to itself before it is detected.
+    /// Catches up before replacing published attributes. An outdated copy of the member cannot
+    /// catch up, and must not direct clients to itself before it is detected. Neither must a member
+    /// publish itself in another history, which could then no longer be told from its own
+    /// (`Members::may_precede`).
     async fn may_publish(&self) -> bool {
+        // The attributes may be in a committed entry that is not applied yet.
+        self.status.wait_for_replay(&*self.context.clock).await;
+
         let me = self.context.settings.member_id;
-        let replaces_urls = self.state.read().members.get(me).is_some_and(|member| {
-            !member.client_urls.is_empty() && member.client_urls != self.client_urls
-        });
-        !replaces_urls || self.consensus.linearizable_barrier().await.is_ok()
+        let has_run = self.state.read().members.get(me).is_some_and(has_run);
+        !has_run || self.has_own_attributes() || self.consensus.linearizable_barrier().await.is_ok()
     }
 
     /// Returns when the term changes, or after two election timeouts.

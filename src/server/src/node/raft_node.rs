@@ -34,8 +34,9 @@ use detcd_raft::{
     Index, Loss, Message, NodeId, Payload, ProposeRejected, RaftCore, ReadState, Ready, RoleKind,
     SnapshotOffer, SoftState, Term,
 };
-use detcd_state::apply::request;
+use detcd_state::apply::{members_after, request};
 use detcd_state::lease::LeaderOptions;
+use detcd_state::membership::Members;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -228,6 +229,9 @@ impl Node {
             Event::CheckFiles(reply) => {
                 let _failed = self.outputs.log.send(LogJob::CheckFiles(reply));
             }
+            Event::CheckHistory { index, members, reply } => {
+                let _gone = reply.send(self.check_history(index, &members));
+            }
             Event::PrepareInstall { index, term, reply } => {
                 let _gone = reply.send(self.core.prepare_install(index, term));
                 self.pause_apply_if_lost();
@@ -263,6 +267,26 @@ impl Node {
     fn handle_persisted(&mut self, seq: u64) {
         self.health.unsynced.persisted(seq, self.handles.context.clock.now());
         self.core.persisted(seq);
+    }
+
+    /// Halts this member unless its committed entries can lead to `members` at `index`. Returns
+    /// whether they can.
+    fn check_history(&mut self, index: Index, members: &Members) -> bool {
+        // A quarantined state proves nothing, and is set aside before a snapshot replaces it.
+        let state = self.handles.state.read();
+        let applied = state.applied().index;
+        if state.is_lost() || self.handles.lifecycle.is_quarantined() || index < applied {
+            return true;
+        }
+        let applied_members = state.members.clone();
+        drop(state);
+
+        let committed = self.core.entries(applied + 1, index.min(self.core.commit_index()));
+        let is_same_history = members_after(applied_members, &committed).may_precede(members);
+        if !is_same_history {
+            self.core.halt_on_conflicting_snapshot();
+        }
+        is_same_history
     }
 
     /// Pauses apply for a rebuild, and replies with the index that the new state must reach. A

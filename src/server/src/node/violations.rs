@@ -2,7 +2,9 @@
 //! log can't be trusted.
 
 use crate::context::Context;
-use crate::lifecycle::{Change, HaltFile, Lifecycle, StopReason, replacement_advice};
+use crate::lifecycle::{
+    Change, HaltFile, Lifecycle, StopReason, divergence_message, replacement_advice,
+};
 use crate::state::State;
 use detcd_env::{Disk, RateLimiter};
 use detcd_raft::Violation;
@@ -64,13 +66,10 @@ impl Violations {
                  directories. `detcdutl triage` finds the most complete one, and explains how to \
                  recover from it or with `detcdutl salvage` ({RUNBOOK})"
             ),
-            Violation::Diverged { other, commit } => format!(
-                "the cluster has two histories: the entries that this member has committed, up to \
-                 {commit}, conflict with those of {}. A majority has lost acknowledged writes, or \
-                 has started from older copies of its data. Keep this data directory, because it \
-                 may be the only one with those writes. Then choose one history ({RUNBOOK})",
-                other.map_or("a snapshot".to_string(), |other| self.state.describe_member(other))
-            ),
+            Violation::Diverged { other, commit } => {
+                let other = other.map(|other| self.state.describe_member(other));
+                divergence_message(commit, other.as_deref().unwrap_or("a snapshot"))
+            }
             Violation::UnknownLeader { leader } => format!(
                 "this member has lost log entries: its log lists it as the only voter, but {} \
                  votes in a cluster with the same ID. Its data directory was empty at startup or \

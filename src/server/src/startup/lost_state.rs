@@ -11,8 +11,7 @@ use super::server_config::ServerConfig;
 use super::start_error::StartError;
 use crate::integrity::repair::unrepairable_error;
 use detcd_env::Env;
-use detcd_raft::EntryKind;
-use detcd_state::apply::{Position, StateMachine, recorded_members, request};
+use detcd_state::apply::{Position, StateMachine, members_after, recorded_members};
 use detcd_state::membership::{Members, cluster_id};
 use detcd_storage::manifest::Manifest;
 use detcd_storage::{
@@ -134,23 +133,14 @@ async fn members(
 ) -> Result<Members, StartError> {
     let own_metadata = log.metadata;
     let recorded = readable.iter().find_map(|found| recorded_members(&found.sections));
-    let mut members = match recorded {
+    let members = match recorded {
         Some(members) => members,
         None => match fetch_members(config, env, own_metadata).await? {
             Some(members) => return Ok(members),
             None => initial_members(config, own_metadata),
         },
     };
-
-    for entry in log.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
-        // The applier reports entries that fail to decode.
-        let Some(change) = request::try_decode_conf_change(&entry.data) else { continue };
-        // `usize::MAX`: no limit on the number of learners.
-        if members.validate(&change, usize::MAX).is_ok() {
-            members.apply(&change);
-        }
-    }
-    Ok(members)
+    Ok(members_after(members, &log.entries))
 }
 
 /// Returns the members in `--initial-cluster` if they bootstrapped this cluster, as shown by a
@@ -172,7 +162,7 @@ fn initial_members(config: &ServerConfig, own_metadata: WalMetadata) -> Members 
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use detcd_raft::{Entry, HardState};
+    use detcd_raft::{Entry, EntryKind, HardState};
 
     /// A log with three entries of term 4, starting at index `first`.
     fn log(first: u64, commit: u64) -> WalState {

@@ -12,6 +12,7 @@
 //! - `request`: encodes requests as log entries and decodes them.
 //! - `outcome`: an entry's response, watch events and membership change.
 //! - `machine`: `StateMachine` itself.
+//! - `membership_log`: the membership after entries that are not applied yet.
 //! - `compatibility`: decides whether this build can interpret a checkpoint or an entry.
 //! - `snapshot`: converts the state machine to and from a checkpoint.
 //! - `buckets`: converts the state machine to and from etcd's database format, for backups.
@@ -22,6 +23,7 @@
 pub mod buckets;
 pub mod compatibility;
 pub(crate) mod machine;
+mod membership_log;
 pub mod operations;
 pub(crate) mod outcome;
 pub(crate) mod permission;
@@ -30,6 +32,7 @@ pub(crate) mod snapshot;
 pub mod validation;
 
 pub use machine::{ApplyingEntry, InvalidEntry, Position, StateMachine};
+pub use membership_log::members_after;
 pub use outcome::{AuthEvent, LeaseEvent, Outcome, Response, RevisionChanges};
 pub use permission::Authorizer;
 pub use snapshot::{BadSection, Image, encode_sections, recorded_hash, recorded_members};
