@@ -1,6 +1,6 @@
 //! `StorageError`: storage failures, with advice for the operator.
 
-use detcd_env::{descriptors, platform};
+use detcd_env::{DiskFuture, descriptors, platform};
 use detcd_state::apply::compatibility::Unsupported;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -262,6 +262,19 @@ pub(crate) fn is_lost(source: &io::Error) -> bool {
     matches!(source.kind(), IsADirectory | NotFound | UnexpectedEof)
         || source.raw_os_error().is_some_and(|code| lost.contains(&code))
         || is_bad_inode(source)
+}
+
+/// Runs `read`, and repeats it once if it fails as if the data were lost. A single such error must
+/// not make a running member replace a file.
+///
+/// # Errors
+///
+/// Returns the error of the last attempt.
+pub async fn read_with_retry<'a, T>(read: impl Fn() -> DiskFuture<'a, T>) -> io::Result<T> {
+    match read().await {
+        Err(error) if is_lost(&error) => read().await,
+        result => result,
+    }
 }
 
 /// Whether the file's inode is corrupt. Its name can't be reused or removed until `fsck` has run.

@@ -11,7 +11,7 @@ use crate::checkpoint::manifest;
 use crate::data_dir::DataDir;
 use crate::data_file;
 use crate::directory::{make_durable, remove_unneeded};
-use crate::error::{IoContext, StorageError, is_gone, is_lost};
+use crate::error::{IoContext, StorageError, is_gone, is_lost, read_with_retry};
 use crate::wal::segment;
 use bytes::Bytes;
 use detcd_env::Threshold;
@@ -263,7 +263,7 @@ async fn read_damaged(file: &dyn File, offset: u64, length: u64) -> io::Result<B
 
     while let Some((start, part_length)) = parts.pop() {
         let end = start + part_length;
-        match file.read(offset + start, part_length as usize).await {
+        match read_with_retry(|| file.read(offset + start, part_length as usize)).await {
             Ok(read) => bytes[start as usize..end as usize].copy_from_slice(&read),
             Err(error) if !is_lost(&error) => return Err(error),
             Err(_) if part_length <= SECTOR_BYTES => {}

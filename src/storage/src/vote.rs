@@ -6,7 +6,7 @@
 //! contents, and a copy that fails verification is corrupt.
 
 use crate::directory::temporary_path;
-use crate::error::{IoContext, StorageError, is_bad_inode};
+use crate::error::{IoContext, StorageError, is_bad_inode, read_with_retry};
 use crate::wal::replay::Replayed;
 use crate::wal::segment::WalMetadata;
 use detcd_env::{Disk, File};
@@ -334,7 +334,7 @@ async fn read(
         return Ok(None);
     }
     let file = disk.open(path).await.read_context(path, 0)?;
-    let bytes = file.read(0, FILE_BYTES).await.read_context(path, 0)?;
+    let bytes = read_with_retry(|| file.read(0, FILE_BYTES)).await.read_context(path, 0)?;
     let bytes = bytes.first_chunk().expect("a read returns all bytes or fails");
     let stored = Vote::decode(bytes, path)?.ok_or_else(|| corrupt(path))?;
     Ok(Some((file, stored)))

@@ -71,6 +71,45 @@ fn majority_that_cannot_read_its_votes_once_changes_nothing() {
     });
 }
 
+/// Restarts m0 while `count` consecutive reads fail, beginning with read number `first`. If that
+/// start fails, the supervisor repeats it. Returns whether startup reached the failing reads.
+async fn restart_with_failing_reads(cluster: &Cluster, first: u64, count: u64) -> bool {
+    cluster.crash(0);
+    let disk = cluster.internals().disk(0);
+    let before = disk.counters();
+    let first = before.reads + first;
+    disk.set_faults(|faults| faults.failing_reads = first..first + count);
+    if count > 1 {
+        // A burst may outlast startup. The scrub then rewrites a file with the same contents.
+        cluster.internals().mark_damaged(0);
+    }
+
+    cluster.restart(0);
+    eventually(secs(60), async || cluster.internals().server(0).is_some()).await;
+    disk.set_faults(|faults| faults.failing_reads = 0..0);
+    disk.counters().temporary_read_errors > before.temporary_read_errors
+}
+
+#[test]
+fn burst_of_read_errors_at_startup_sets_nothing_aside() {
+    for count in [1, 3, 20] {
+        Scenario::new().flag("snapshot-count", 8).run(async |cluster| {
+            cluster.move_leader(1).await.unwrap();
+            put_keys(&cluster.client(0), KEYS).await;
+
+            let mut first = 0;
+            while restart_with_failing_reads(&cluster, first, count).await {
+                first += 1;
+            }
+            assert!(first > 5, "startup should read the votes, a checkpoint and the WAL");
+
+            cluster.heal().await;
+            assert!(!cluster.log(0).contains("set the old files aside"));
+            assert_keys(&cluster.client(0), KEYS).await;
+        });
+    }
+}
+
 #[test]
 fn member_with_a_gap_in_its_log_recovers_from_the_leader() {
     Scenario::new().run(async |cluster| {

@@ -21,6 +21,8 @@ pub struct DiskFaults {
     pub sync_error_per_mille: u64,
     /// Probability that a read fails, although its data is intact.
     pub read_error_per_mille: u64,
+    /// The reads that fail although their data is intact, numbered by [`DiskCounters::reads`].
+    pub failing_reads: Range<u64>,
     /// Probability that an fsync persists one write at the wrong file offset.
     pub misdirect_per_mille: u64,
     /// The capacity, counting files at their full length.
@@ -50,6 +52,7 @@ impl DiskFaults {
             write_error_per_mille: 0,
             sync_error_per_mille: 0,
             read_error_per_mille: 0,
+            failing_reads: 0..0,
             misdirect_per_mille: 0,
             capacity_bytes: u64::MAX,
             sector_bytes: detcd_env::SECTOR_BYTES,
@@ -82,7 +85,7 @@ pub struct DiskCounters {
     pub begun_syncs: u64,
     pub(crate) dir_syncs: u64,
     pub stalls: u64,
-    /// Reads that failed because of `DiskFaults::read_error_per_mille`.
+    /// Reads that failed because of `DiskFaults::read_error_per_mille` or `failing_reads`.
     pub temporary_read_errors: u64,
     /// Reads that missed the page cache.
     pub(crate) cold_reads: u64,

@@ -416,7 +416,8 @@ impl SimFile {
         // a read error would make it exit by itself first.
         let mut state = self.disk.state_of(self.process)?;
         let per_mille = state.faults.read_error_per_mille;
-        let is_temporary = state.rng.chance(per_mille);
+        let is_temporary = state.rng.chance(per_mille)
+            || state.faults.failing_reads.contains(&state.counters.reads);
         state.counters.reads += 1;
         state.counters.temporary_read_errors += u64::from(is_temporary);
         if is_temporary || self.file.get().is_unreadable(offset, buf.len() as u64) {

@@ -6,7 +6,7 @@ use crate::consensus::{Event, RaftStatus};
 use crate::context::Context;
 use crate::pacing::CheckpointSchedule;
 use detcd_env::{Disk, Threshold, recorder};
-use detcd_storage::{Extent, StorageError};
+use detcd_storage::{Extent, StorageError, read_with_retry};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -83,7 +83,7 @@ impl LogScrubber {
         let mut crc = 0;
         for offset in (0..extent.bytes).step_by(READ_BYTES.get()) {
             let length = (extent.bytes - offset).min(READ_BYTES.get() as u64);
-            match file.read_uncached(offset, length as usize).await {
+            match read_with_retry(|| file.read_uncached(offset, length as usize)).await {
                 Ok(bytes) => crc = crc32c::crc32c_append(crc, &bytes),
                 Err(error) => return Err(StorageError::from_read(path, offset, error)),
             }

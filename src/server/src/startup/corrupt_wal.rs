@@ -29,18 +29,19 @@ pub(crate) fn check_recorded_loss(
     )))
 }
 
-/// Replaces a log that can't be opened because of `damage`.
+/// Finds out what is left of a log that can't be opened because of `damage`. Returns `None` if the
+/// files do not identify their member.
 ///
 /// # Errors
 /// Fails without changing anything if the vote or the end of the log is lost, or if entries are
 /// lost and there is no other voter to recover from.
-pub(crate) async fn repair(
+pub(crate) async fn examine(
     data_dir: &DataDir,
-    votes: &mut VoteFiles,
+    votes: &VoteFiles,
     config: &ServerConfig,
-    damage: StorageError,
-) -> Result<(), StartError> {
-    let Some(salvage) = Salvage::read(data_dir, votes).await? else { return Err(damage.into()) };
+    damage: &StorageError,
+) -> Result<Option<Salvage>, StartError> {
+    let Some(salvage) = Salvage::read(data_dir, votes).await? else { return Ok(None) };
 
     // Lost data can be recovered only from other voters.
     let own_id = salvage.metadata.member_id;
@@ -61,23 +62,34 @@ pub(crate) async fn repair(
         )));
     }
 
-    match salvage.loss {
-        Loss::None => {
-            tracing::warn!(error = damage, "WAL is damaged, but no required entries were lost");
-        }
-        Loss::Entries { .. } => tracing::error!(
+    if salvage.loss == Loss::Unknown {
+        return Err(StartError::DataLost(format!(
+            "this member can't read its vote or the end of its log: {damage}. {RESTART}. If the \
+             error remains, the member can't take part again under its ID. {}",
+            replacement_advice(&config.flags)
+        )));
+    }
+    Ok(Some(salvage))
+}
+
+/// Sets the damaged log aside, and replaces it with the `salvage` that `examine` has accepted.
+pub(crate) async fn repair(
+    data_dir: &DataDir,
+    votes: &mut VoteFiles,
+    config: &ServerConfig,
+    salvage: Salvage,
+    damage: &StorageError,
+) -> Result<(), StartError> {
+    let damage = damage.summary();
+    if salvage.loss == Loss::None {
+        tracing::warn!(error = damage, "WAL is damaged, but no required entries were lost");
+    } else {
+        tracing::error!(
             error = damage,
             kept_index = salvage.last_kept_entry().1,
             last_index = salvage.last_index,
             "WAL is damaged; the lost entries will be recovered from the leader"
-        ),
-        Loss::Unknown => {
-            return Err(StartError::DataLost(format!(
-                "this member can't read its vote or the end of its log: {damage}. {RESTART}. If \
-                 the error remains, the member can't take part again under its ID. {}",
-                replacement_advice(&config.flags)
-            )));
-        }
+        );
     }
 
     let loss = salvage.loss.max(salvage.earlier_loss);

@@ -11,6 +11,7 @@ pub(crate) mod import_advice;
 pub(crate) mod initial_state;
 pub(crate) mod join;
 pub(crate) mod lost_state;
+mod open;
 mod other_volumes;
 pub(crate) mod peer_probe;
 pub(crate) mod recovery;

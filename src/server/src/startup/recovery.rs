@@ -1,13 +1,11 @@
-//! Recovers a server from its data directory: loads the newest checkpoint and the log after it.
+//! Recovers a server from its data directory: checks that the member may start on the files that
+//! `open` has loaded, and applies `--force-new-cluster`.
 
-use super::join::{check_bootstrap, initial_member_id, join};
-use super::lost_state::{self, LostState};
+use super::open::{Found, Opened, open_or_repair};
 use super::peer_probe::{check_forced, check_restored};
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
 use super::{corrupt_wal, identity, other_volumes};
-use crate::data_files::hint_file::HintFiles;
-use crate::data_files::restore::{LoadBudget, build_state, restore};
 use crate::data_files::table::DataFileTable;
 use crate::integrity::set_aside_copies;
 use crate::lifecycle::HaltFile;
@@ -16,20 +14,20 @@ use detcd_env::{Env, recorder};
 use detcd_proto::raftpb;
 use detcd_proto::raftpb::ConfChangeKind;
 use detcd_raft::{Entry, EntryKind, HardState, Loss, Recovered};
-use detcd_state::alarm::Alarms;
-use detcd_state::apply::{Position, StateMachine, compatibility, recorded_hash, request};
-use detcd_state::lease::Lessor;
-use detcd_state::membership::{Members, cluster_id};
-use detcd_state::mvcc::{Restored, Store};
-use detcd_storage::checkpoint::{Checkpoint, NextNumbers, next_numbers};
+use detcd_state::apply::{
+    Position, StateMachine, compatibility, members_after, recorded_hash, request,
+};
+use detcd_state::membership::Members;
+use detcd_storage::checkpoint::{NextNumbers, next_numbers};
 use detcd_storage::manifest::Manifest;
 use detcd_storage::{
     DataDir, FIRST_TERM, SetAside, StorageError, Vote, VoteFiles, Wal, WalBatch, WalMetadata,
-    WalState, checkpoint, manifest,
+    WalState, manifest,
 };
-use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Arc;
+
+/// An empty file next to the vote files, which shows that a startup used `--force-new-cluster`.
+const FORCED_FILE: &str = "forced";
 
 /// Everything that a server needs to start.
 pub(crate) struct Recovery {
@@ -81,21 +79,18 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     let data_dir = DataDir::open_with_wal(disk, &config.data_dir, wal_dir).await?;
     check_halted(&data_dir, config).await?;
 
-    let mut votes = VoteFiles::open(env.disk.clone(), &data_dir.vote_dir()).await?;
-    corrupt_wal::check_recorded_loss(&votes, config)?;
-    let (found, remotes) = open_or_repair(&data_dir, &mut votes, config, env).await?;
-    let Found { manifest, files, state, mut wal, mut log } = found;
+    let Opened { found, mut votes, remotes } = open_or_repair(&data_dir, config, env).await?;
+    let Found { manifest, files, state, mut wal, mut log, has_skipped_checkpoint } = found;
     compatibility::check_entries(&log.entries, config.feature_version)?;
     let WalMetadata { cluster_id, member_id } = log.metadata;
+
+    let was_forced = was_forced(&data_dir).await;
     identity::check(config, member_id, &state.members)?;
 
     let next =
         next_numbers(&*env.disk, &data_dir.checkpoint_dir(), member_id, manifest.as_ref()).await?;
 
-    // If a manifest with a later number exists, it could not be loaded.
-    let sequence_after_loaded = manifest.as_ref().map_or(0, |loaded| loaded.sequence + 1);
-    let has_fallen_back = sequence_after_loaded != next.manifest;
-    if has_fallen_back {
+    if has_skipped_checkpoint {
         // The corrupt checkpoint must not count as one of the two retained checkpoints.
         files.corruption.report_manifest();
     }
@@ -109,7 +104,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
 
     // Do this after all startup checks, or every failed attempt would leave a copy. A member
     // without any checkpoint sets its files aside when it receives a peer's state.
-    if has_fallen_back && !state.is_lost() {
+    if has_skipped_checkpoint && !state.is_lost() {
         let saved = SetAside::new(&data_dir).save("its newest checkpoint was damaged").await;
         set_aside_copies::log_at_startup(&data_dir, &saved).await;
         saved?;
@@ -128,6 +123,9 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
         vote.is_alone = true;
         votes.store(vote).await?;
         clear_halt_marker(&data_dir).await?;
+        if !was_forced {
+            record_forced_cluster(&data_dir).await?;
+        }
     }
 
     let core = Recovered {
@@ -137,7 +135,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
         ..raft_log(log, state.applied(), config.checkpoints.keep_entries)
     };
     Ok(Recovery {
-        was_forced: record_forced_cluster(&data_dir, config.force_new_cluster).await?,
+        was_forced: was_forced || config.force_new_cluster,
         data_dir,
         wal,
         votes: (votes, vote),
@@ -179,110 +177,6 @@ fn raft_log(log: WalState, applied: Position, keep_entries: u64) -> Recovered {
     }
 }
 
-/// The maximum number of WAL repairs per startup.
-const REPAIRS_MAX: usize = 3;
-
-/// Opens the WAL, creating it on first startup and repairing it if it is corrupt. For a joining
-/// member, also returns the cluster's members.
-async fn open_or_repair(
-    data_dir: &DataDir,
-    votes: &mut VoteFiles,
-    config: &ServerConfig,
-    env: &Env,
-) -> Result<(Found, Vec<raftpb::Member>), StartError> {
-    let mut repairs = 0;
-    // A failing disk may also damage the repaired log, so this can take several rounds.
-    loop {
-        let opened = if repairs == 0 {
-            open_or_create(data_dir, votes, config, env).await
-        } else {
-            open(data_dir, votes, config, env).await.map(|found| (found, Vec::new()))
-        };
-        match opened {
-            Err(StartError::Storage(damage)) if damage.is_corruption() && repairs < REPAIRS_MAX => {
-                corrupt_wal::repair(data_dir, votes, config, damage).await?;
-                env.recorder.record(&recorder::Event::LogRepaired);
-            }
-            opened => return opened,
-        }
-        repairs += 1;
-    }
-}
-
-/// Opens the state and the WAL, creating the WAL on first startup.
-async fn open_or_create(
-    data_dir: &DataDir,
-    votes: &mut VoteFiles,
-    config: &ServerConfig,
-    env: &Env,
-) -> Result<(Found, Vec<raftpb::Member>), StartError> {
-    let has_log = data_dir.check_log(votes).await?;
-    let remotes = if has_log {
-        Vec::new()
-    } else {
-        create_log(config, env, &data_dir.wal_dir(), votes).await?
-    };
-
-    Ok((open(data_dir, votes, config, env).await?, remotes))
-}
-
-/// Opens the newest state and the log after it, or the log alone if no checkpoint is intact.
-async fn open(
-    data_dir: &DataDir,
-    votes: &VoteFiles,
-    config: &ServerConfig,
-    env: &Env,
-) -> Result<Found, StartError> {
-    let found = newest_state(data_dir, votes, config, env).await;
-
-    // An error in the WAL says nothing about the checkpoints, even if the next read succeeds.
-    let is_wal_error = matches!(
-        &found,
-        Err(StartError::Storage(StorageError::Corrupt { path, .. }))
-            if path.parent() == Some(&data_dir.wal_dir())
-    );
-    match found {
-        // `--force-new-cluster` requires an intact local state.
-        Err(StartError::Storage(corruption @ StorageError::Corrupt { .. }))
-            if !is_wal_error && !config.force_new_cluster =>
-        {
-            lost_state::open(data_dir, votes, config, env, corruption)
-                .await
-                .map(Found::without_state)
-        }
-        found => found,
-    }
-}
-
-/// Creates the WAL on first startup. For a joining member, returns the cluster's members.
-async fn create_log(
-    config: &ServerConfig,
-    env: &Env,
-    dir: &Path,
-    votes: &mut VoteFiles,
-) -> Result<Vec<raftpb::Member>, StartError> {
-    let (metadata, batches, remotes) = if config.joins() {
-        let joined = join(config, env).await?;
-        // A joining member gets its whole log from the others.
-        (joined.metadata, Vec::new(), joined.members)
-    } else {
-        let (metadata, batch) = bootstrap(config)?;
-        check_bootstrap(config, env, metadata).await?;
-        (metadata, vec![batch], Vec::new())
-    };
-
-    let wal = Wal::create_with(env.disk.clone(), dir, metadata, config.wal_options(), &batches);
-    let wal = wal.await?;
-
-    // Store the IDs in the vote files immediately. Otherwise corruption in the WAL's first sector
-    // would leave this member without its identity.
-    let term = wal.hard_state().term;
-    let is_alone = !config.joins() && config.initial_cluster.len() == 1;
-    let vote = Vote { metadata, term, vote: None, loss: Loss::None, is_alone, end: wal.end() };
-    votes.store(vote).await?;
-    Ok(remotes)
-}
-
 /// Refuses to start a member whose log was proven inconsistent, unless a new cluster is forced.
 async fn check_halted(data_dir: &DataDir, config: &ServerConfig) -> Result<(), StartError> {
     let file = HaltFile::new(&data_dir.vote_dir());
@@ -308,21 +202,22 @@ async fn clear_halt_marker(data_dir: &DataDir) -> Result<(), StorageError> {
     removed.map_err(|error| StorageError::io(&file.path(), "removing", error))
 }
 
-/// Records a forced startup, and returns whether there has ever been one. The log does not show
-/// this if there were no other members to remove.
-async fn record_forced_cluster(data_dir: &DataDir, is_forced: bool) -> Result<bool, StorageError> {
-    let disk = data_dir.disk();
-    let path = data_dir.vote_dir().join("forced");
+/// Whether an earlier startup was forced. The log does not show this if there were no other members
+/// to remove.
+async fn was_forced(data_dir: &DataDir) -> bool {
     // On a disk error, assume a forced startup. A false negative is worse, because a vote request
     // from a former member could then halt this one.
-    let was_forced = disk.exists(&path).await.unwrap_or(true);
+    data_dir.disk().exists(&data_dir.vote_dir().join(FORCED_FILE)).await.unwrap_or(true)
+}
 
-    if is_forced && !was_forced {
-        disk.create(&path).await.map_err(|error| StorageError::io(&path, "making", error))?;
-        let synced = disk.sync_dir(&data_dir.vote_dir()).await;
-        synced.map_err(|error| StorageError::io(&path, "syncing", error))?;
-    }
-    Ok(is_forced || was_forced)
+/// Durably records the first forced startup.
+async fn record_forced_cluster(data_dir: &DataDir) -> Result<(), StorageError> {
+    let disk = data_dir.disk();
+    let path = data_dir.vote_dir().join(FORCED_FILE);
+
+    disk.create(&path).await.map_err(|error| StorageError::io(&path, "making", error))?;
+    let synced = disk.sync_dir(&data_dir.vote_dir()).await;
+    synced.map_err(|error| StorageError::io(&path, "syncing", error))
 }
 
 /// Checks for a running cluster if starting could destroy or replace one.
@@ -358,114 +253,6 @@ async fn check_peers(
     Ok(())
 }
 
-/// The newest state on the disk, with the log after it.
-struct Found {
-    manifest: Option<Manifest>,
-    files: Arc<DataFileTable>,
-    state: StateMachine,
-    wal: Wal,
-    log: WalState,
-}
-
-impl Found {
-    fn without_state(lost: LostState) -> Found {
-        let LostState { mut state, wal, log } = lost;
-        let files = Arc::new(DataFileTable::new(Vec::new()));
-        state.store.set_cold(files.clone());
-        Found { manifest: None, files, state, wal, log }
-    }
-}
-
-/// Loads the newest checkpoint. If one of its data files is corrupt, an older checkpoint is tried,
-/// as long as the log reaches back to it without a gap.
-async fn newest_state(
-    data_dir: &DataDir,
-    votes: &VoteFiles,
-    config: &ServerConfig,
-    env: &Env,
-) -> Result<Found, StartError> {
-    // Only manifests with a lower sequence number are considered. Each failure lowers this bound.
-    let mut before = u64::MAX;
-    let mut corrupt: Option<StorageError> = None;
-    loop {
-        let found = checkpoint::recover_before(data_dir, votes, config.wal_options(), before).await;
-        if matches!(found, Err(StorageError::Missing { .. }))
-            && let Some(corruption) = corrupt
-        {
-            // There is a gap between the older checkpoint and the log, so report the corruption
-            // that caused the fallback.
-            return Err(corruption.into());
-        }
-        let checkpoint::Recovery { checkpoint, wal, log, notes } = found?;
-        for note in notes {
-            tracing::warn!("startup recovery: {note}");
-        }
-        if corrupt.is_some() {
-            env.recorder.record(&recorder::Event::CheckpointFallback);
-        }
-
-        let Some(Checkpoint { manifest, files }) = checkpoint else {
-            // There is no checkpoint yet, so the whole state comes from the log.
-            let files = Arc::new(DataFileTable::new(Vec::new()));
-            let store = Store::new();
-            let lessor = Lessor::new(config.lease_ttl_secs_min());
-            let mut state = StateMachine::new(store, lessor, Members::default(), Alarms::default());
-            state.store.set_cold(files.clone());
-            return Ok(Found { manifest: None, files, state, wal, log });
-        };
-
-        let files = Arc::new(DataFileTable::new(files));
-        let hint_files = hint_files(&manifest, data_dir).await?;
-        match load(&manifest, &files, config, &hint_files).await {
-            Ok(state) => return Ok(Found { manifest: Some(manifest), files, state, wal, log }),
-            Err(StartError::Storage(error @ StorageError::Corrupt { .. })) => {
-                tracing::error!(%error, "cannot load the newest checkpoint; trying an older one");
-                before = manifest.sequence;
-                corrupt.get_or_insert(error);
-            }
-            Err(error) => return Err(error),
-        }
-    }
-}
-
-/// Selects the data files that may be loaded from their hint files: those that the previous
-/// checkpoint has too. Newer ones are read in full, so that their corruption is found while falling
-/// back to that checkpoint still helps.
-async fn hint_files(manifest: &Manifest, data_dir: &DataDir) -> Result<HintFiles, StorageError> {
-    let disk = data_dir.disk().clone();
-    let checkpoint_dir = data_dir.checkpoint_dir();
-    let mut files = BTreeSet::new();
-    let sequences = Manifest::sequences(&*disk, &checkpoint_dir).await?;
-    if let Some(before) = sequences.into_iter().find(|number| *number < manifest.sequence)
-        && let Ok(before) = Manifest::load(&*disk, &checkpoint_dir, before).await
-    {
-        files.extend(before.files.iter().map(|file| file.id));
-    }
-    Ok(HintFiles { disk, checkpoint_dir, files })
-}
-
-/// Loads the state machine from a checkpoint.
-async fn load(
-    manifest: &Manifest,
-    files: &Arc<DataFileTable>,
-    config: &ServerConfig,
-    hint_files: &HintFiles,
-) -> Result<StateMachine, StartError> {
-    compatibility::check_sections(&manifest.sections, config.feature_version)?;
-
-    let Manifest { revision, compact_revision, .. } = *manifest;
-    let restored = Restored { revision, compact_revision };
-    let budget = LoadBudget {
-        value_bytes: config.checkpoints.resident_bytes,
-        limit: config.limits.memory(),
-        old_key_bytes: 0,
-    };
-    let store = restore(files, &manifest.files, restored, budget, Some(hint_files)).await?;
-
-    let state = build_state(store, manifest, config.lease_ttl_secs_min()).await;
-    state.map_err(|bad| StartError::Config(bad.to_string()))
-}
-
 /// Whether the loaded state differs from the state that was checkpointed. All block checksums have
 /// passed at this point, so a mismatch means that a bug or another program wrote incorrect data.
 /// Peers may still have the correct state.
@@ -493,54 +280,9 @@ fn is_corrupt(
     Err(StorageError::corrupt(&path, 0, detail).into())
 }
 
-/// The first records in the log of an initial member: its IDs, and the initial members as committed
-/// entries of term 1. They are the same on every initial member, as in etcd
-/// (`etcdserver/bootstrap.go`).
-fn bootstrap(config: &ServerConfig) -> Result<(WalMetadata, WalBatch), StartError> {
-    // If discovery were just ignored, each member would bootstrap a cluster of its own.
-    if let Some(flag) = config.flags.discovery_flag() {
-        return Err(StartError::Discovery(flag));
-    }
-
-    let token = &config.initial_cluster_token;
-    let members = Members::bootstrap(&config.initial_cluster, token);
-    let metadata = WalMetadata {
-        cluster_id: cluster_id(members.iter().map(|member| member.id)),
-        member_id: initial_member_id(config)?,
-    };
-
-    let mut entries = Vec::new();
-    for (position, member) in members.iter().enumerate() {
-        let change = raftpb::ConfChange {
-            id: 0,
-            nonce: 0,
-            kind: ConfChangeKind::AddVoter.into(),
-            member: Some(raftpb::Member { name: String::new(), ..member.clone() }),
-        };
-        entries.push(Entry {
-            term: 1,
-            index: position as u64 + 1,
-            kind: EntryKind::ConfChange,
-            data: request::encode_conf_change(&change),
-        });
-    }
-
-    let hard_state = HardState { term: 1, vote: None, commit: entries.len() as u64 };
-    Ok((metadata, WalBatch { hard_state: Some(hard_state), entries, ..WalBatch::default() }))
-}
-
 /// Returns the membership that results from applying the entire log.
 fn last_members(state: &StateMachine, log: &WalState) -> Members {
-    let mut members = state.members.clone();
-    for entry in log.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
-        // The applier reports entries that fail to decode.
-        let Some(change) = request::try_decode_conf_change(&entry.data) else { continue };
-        // `usize::MAX`: no limit on the number of learners.
-        if members.validate(&change, usize::MAX).is_ok() {
-            members.apply(&change);
-        }
-    }
-    members
+    members_after(state.members.clone(), &log.entries)
 }
 
 /// Warns about what `--force-new-cluster` discards.

@@ -28,14 +28,13 @@ pub mod record;
 pub mod writer;
 
 use crate::data_file::record::{Decoded, Record, RecordRevision, RecordView, ValuePosition};
-use crate::error::{IoContext, StorageError};
+use crate::error::{IoContext, StorageError, read_with_retry};
 use crate::varint::Reader;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use detcd_env::Threshold;
 use detcd_env::{Disk, File};
 use detcd_state::counter::is_counter;
 use futures::FutureExt;
-use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -197,6 +196,16 @@ pub(crate) fn encode_header(id: u64, format: Format) -> [u8; HEADER_BYTES as usi
 /// The checksum of all bytes of a header, except the four that hold it.
 fn header_crc(header: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&header[..12]), &header[16..])
+}
+
+/// Reads `length` bytes at `offset` of the data file at `path`.
+async fn read_part(
+    file: &dyn File,
+    path: &Path,
+    offset: u64,
+    length: usize,
+) -> Result<Bytes, StorageError> {
+    read_with_retry(|| file.read(offset, length)).await.read_context(path, offset)
 }
 
 /// Verifies that this is the header of data file `id`, and returns the file's format.
@@ -374,11 +383,11 @@ impl DataFile {
         if bytes < HEADER_BYTES + TRAILER_BYTES as u64 {
             return Err(StorageError::corrupt(&path, bytes, "data file is too short"));
         }
-        let header = file.read(0, HEADER_BYTES as usize).await.read_context(&path, 0)?;
+        let header = read_part(&*file, &path, 0, HEADER_BYTES as usize).await?;
         let format = decode_header(&header, id, &path)?;
 
         let trailer_at = bytes - TRAILER_BYTES as u64;
-        let trailer = file.read(trailer_at, TRAILER_BYTES).await.read_context(&path, 0)?;
+        let trailer = read_part(&*file, &path, trailer_at, TRAILER_BYTES).await?;
         let Some((trailer, fingerprint)) = Trailer::decode(&trailer) else {
             return Err(StorageError::corrupt(&path, trailer_at, "invalid trailer"));
         };
@@ -388,7 +397,7 @@ impl DataFile {
         }
 
         let length = usize::try_from(trailer.index_length).expect("an index fits in memory");
-        let index = file.read(trailer.index_offset, length).await.read_context(&path, 0)?;
+        let index = read_part(&*file, &path, trailer.index_offset, length).await?;
         let Some(index) = decode_index(&index, format, &trailer) else {
             let detail = "invalid index";
             return Err(StorageError::corrupt(&path, trailer.index_offset, detail));
@@ -617,30 +626,31 @@ impl DataFile {
         self.verify_block(number, self.read_uncached(offset, length).await?)
     }
 
-    /// Like `block`, but returns `None` if the block is not in the page cache, instead of waiting
-    /// for the device.
+    /// Like `block`, but returns `None` if the block can't be read from the page cache, instead of
+    /// waiting for the device.
     ///
     /// # Errors
     ///
-    /// Fails if the block is corrupt or can't be read.
+    /// Fails if the block is corrupt.
     pub fn try_cached_block(&self, number: usize) -> Result<Option<Bytes>, StorageError> {
         let block = &self.index[number];
         let mut bytes = BytesMut::zeroed(block.length());
         match self.file.try_read_at(block.offset, &mut bytes) {
             Ok(()) => self.verify_block(number, bytes.freeze()).map(Some),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
-            Err(error) => Err(StorageError::from_read(&self.path, block.offset, error)),
+            // After an error too, the caller falls back to `block`, which repeats the read.
+            Err(_) => Ok(None),
         }
     }
 
     /// Reads adjacent blocks in one operation, without verifying them.
     async fn read_blocks(&self, blocks: Range<usize>) -> Result<Bytes, StorageError> {
         let (offset, length) = self.extent(blocks);
-        self.file.read(offset, length).await.read_context(&self.path, offset)
+        read_part(&*self.file, &self.path, offset, length).await
     }
 
     async fn read_uncached(&self, offset: u64, length: usize) -> Result<Bytes, StorageError> {
-        self.file.read_uncached(offset, length).await.read_context(&self.path, offset)
+        let read = read_with_retry(|| self.file.read_uncached(offset, length)).await;
+        read.read_context(&self.path, offset)
     }
 
     /// The offset and length of a range of blocks.

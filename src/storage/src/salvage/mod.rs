@@ -28,7 +28,11 @@ use crate::wal::{Wal, WalBatch, WalOptions};
 use detcd_env::Disk;
 use detcd_raft::{ConfChange, ConfState, Entry, EntryKind, HardState, Index, Loss, Term};
 use detcd_state::apply::request;
+use std::io;
 use std::path::{Path, PathBuf};
+
+/// The maximum number of passes over a directory. One burst of read errors can spoil three.
+const PASSES_MAX: usize = 6;
 
 /// The recoverable contents of a data directory.
 pub struct Salvage {
@@ -69,7 +73,23 @@ impl Salvage {
     /// # Errors
     ///
     /// Fails if a file requires another version, or can't be read for a reason other than damage.
+    /// A read error may be temporary, so damage counts only if two consecutive passes find the
+    /// same, and it is an error if they never do.
     pub async fn read(dir: &DataDir, votes: &VoteFiles) -> Result<Option<Salvage>, StorageError> {
+        let mut earlier_damage = Vec::new();
+        for _ in 0..PASSES_MAX {
+            match Salvage::read_once(dir, votes).await? {
+                Some(found) if !found.damage.is_empty() && found.damage != earlier_damage => {
+                    earlier_damage = found.damage;
+                }
+                found => return Ok(found),
+            }
+        }
+        let unstable = io::Error::other("each attempt finds different damage");
+        Err(StorageError::io(dir.root(), "reading", unstable))
+    }
+
+    async fn read_once(dir: &DataDir, votes: &VoteFiles) -> Result<Option<Salvage>, StorageError> {
         let disk = &**dir.disk();
         let wal_dir = dir.wal_dir();
         let names = segment::names(disk, &wal_dir).await?;
