@@ -2,7 +2,7 @@
 //! while its peer has no quorum. Members must preserve their data and alert the operator.
 
 use crate::binary;
-use crate::support::client::{channel, keys_with_prefix, put, status, with_timeout};
+use crate::support::client::{channel, keys_with_prefix, put, status, wait_writable, with_timeout};
 use crate::support::files::checkpoint_files;
 use crate::support::members::{
     assert_start_fails, move_leader, wait_for_log_lines, wait_for_state, wipe,
@@ -177,9 +177,10 @@ async fn vote_request_halts_a_wiped_bootstrap_member_unless_forced() {
     assert_eq!(cluster.wait_exit(0, three_campaigns).unwrap(), None);
 }
 
-#[tokio::test]
-async fn member_serves_after_rebuilding_from_a_wiped_majority() {
-    // If the two histories have different terms, the member halts instead.
+/// Restarts members 0 and 1 on empty disks, and writes to their new cluster. Member 2 is left down,
+/// with the only copy of 5 keys.
+async fn wiped_majority(flags: &[&str]) -> Cluster {
+    // If the two histories have different terms, Raft itself detects the fork.
     for _ in 0..10 {
         let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
         let urls = cluster.endpoints();
@@ -188,19 +189,82 @@ async fn member_serves_after_rebuilding_from_a_wiped_majority() {
         cluster.kill(2).unwrap();
 
         wipe(&mut cluster, &[0, 1]);
-        start(&mut cluster, &[0, 1]);
-        put_keys(&urls[0], "second", 30).await;
-        if status(&urls[0]).await.unwrap().raft_term != term {
-            continue;
+        for member in [0, 1] {
+            cluster.spawn_with(member, flags).unwrap();
         }
-
-        cluster.spawn(2).unwrap();
-        wait_for_log_lines(&cluster, 2, &["set the old files aside", "snapshot installed"]);
-        wait_for_state(&urls[2], "serving").await;
-        assert_eq!(keys_with_prefix(&urls[2], "second/").await.len(), 30);
-        return;
+        for member in [0, 1] {
+            cluster.wait_ready(member, LONG_TIMEOUT).unwrap();
+        }
+        put_keys(&urls[0], "second", 100).await;
+        if status(&urls[0]).await.unwrap().raft_term == term {
+            return cluster;
+        }
     }
     panic!("the two histories never had the same term");
+}
+
+/// Asserts that member 2 of [`wiped_majority`] halts for good, with exactly its own keys.
+fn assert_halts_with_its_data(cluster: &mut Cluster) {
+    cluster.wait_exit(2, LONG_TIMEOUT).unwrap().expect("member should halt");
+    wait_for_log_lines(cluster, 2, &["two histories", "empty disks"]);
+
+    cluster.kill(0).unwrap();
+    cluster.kill(1).unwrap();
+    assert_start_fails(cluster, 2, &[], "has halted");
+
+    let dir = &cluster.members[2].dir;
+    let saved = salvage(dir, &["--backup", dir.with_extension("db").to_str().unwrap()]);
+    assert!(saved.contains("saved    5 keys"), "{saved}");
+}
+
+#[tokio::test]
+async fn member_halts_instead_of_appending_the_log_of_a_wiped_majority() {
+    let mut cluster = wiped_majority(&[]).await;
+
+    // On a busy machine, the peers may need more than the default time to respond.
+    cluster.spawn_with(2, &["--election-timeout=20000"]).unwrap();
+    assert_halts_with_its_data(&mut cluster);
+}
+
+#[tokio::test]
+async fn member_halts_instead_of_installing_the_snapshot_of_a_wiped_majority() {
+    let mut cluster =
+        wiped_majority(&["--snapshot-count=10", "--snapshot-catchup-entries=1"]).await;
+
+    // Frozen peers do not answer the probe at startup. The new name must not be published into
+    // their history either, because that would hide the fork.
+    for member in [0, 1] {
+        cluster.freeze(member).unwrap();
+    }
+    cluster.spawn_with(2, &["--name=renamed"]).unwrap();
+    wait_for_state(&cluster.members[2].client_url, "catching-up").await;
+    for member in [0, 1] {
+        cluster.signal(member, "-CONT").unwrap();
+    }
+
+    assert_halts_with_its_data(&mut cluster);
+}
+
+#[tokio::test]
+async fn rebuilt_machine_does_not_serve_the_store_of_a_lone_start() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
+    wipe(&mut cluster, &[2]);
+    assert!(wait_writable(&cluster.members[0].client_url, LONG_TIMEOUT).await);
+
+    let lone = format!("--initial-cluster=default={}", cluster.members[2].peer_url);
+    cluster.spawn_with(2, &["--name=default", &lone]).unwrap();
+    cluster.wait_ready(2, LONG_TIMEOUT).unwrap();
+    stop(&mut cluster, 2);
+
+    for state in ["--initial-cluster-state=existing", "--initial-cluster-state=new"] {
+        assert_start_fails(&mut cluster, 2, &[state], "expects a member at this peer URL");
+        assert!(!cluster.log(2).unwrap().contains("renaming"));
+    }
+
+    // Silence permits the start, because disaster recovery depends on it.
+    cluster.kill(0).unwrap();
+    cluster.kill(1).unwrap();
+    start(&mut cluster, &[2]);
 }
 
 /// A corrupt manifest normally makes a member set its files aside and repair itself. If startup

@@ -12,7 +12,7 @@ use crate::transport::dialer::first_ok;
 use detcd_env::Env;
 use detcd_net::{check_advertised, check_same_urls};
 use detcd_proto::raftpb::{InfoResponse, Member};
-use detcd_state::membership::{Members, member_id};
+use detcd_state::membership::{Members, has_run, member_id};
 use detcd_storage::WalMetadata;
 use futures::FutureExt;
 use std::collections::BTreeSet;
@@ -42,21 +42,19 @@ pub(crate) async fn check_bootstrap(
 
     let peers = PeerProbe::of_settings(config, env, Some(metadata)).await;
     peers.check_no_etcd()?;
-    peers.check_no_data(metadata, &own)?;
-    for (_, info) in peers.members {
+    for (_, info) in &peers.members {
         if info.cluster_id != metadata.cluster_id {
             continue;
         }
         let known = info.members.iter().find(|member| member.id == metadata.member_id);
-        // Client URLs are published on first startup, so this member has run before.
-        if known.is_some_and(|member| !member.client_urls.is_empty()) {
+        if known.is_some_and(has_run) {
             return Err(already_bootstrapped(config, metadata.member_id));
         }
         if info.removed.contains(&metadata.member_id) {
             return Err(StartError::Removed(metadata.member_id));
         }
     }
-    Ok(())
+    peers.check_no_data(metadata, &own)
 }
 
 /// Looks up this member's ID in the cluster that it is joining.
@@ -84,8 +82,7 @@ pub(crate) async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, Sta
     let names = match_members(config, &info.members).await?;
     let me = names.iter().position(|name| *name == config.name);
     let me = &info.members[me.expect("every initial cluster name should match a member")];
-    // Client URLs are published on first startup, so this member has run before.
-    if !me.client_urls.is_empty() {
+    if has_run(me) {
         return Err(already_bootstrapped(config, me.id));
     }
     let metadata = WalMetadata { cluster_id: info.cluster_id, member_id: me.id };
@@ -214,7 +211,7 @@ pub(crate) fn initial_member_id(config: &ServerConfig) -> Result<u64, StartError
 fn already_bootstrapped(config: &ServerConfig, id: u64) -> StartError {
     StartError::Config(format!(
         "member {id:x} has already been bootstrapped: {} has lost the data it had under this ID; \
-         run `detcdctl member rejoin` to get a new ID",
+         to get a new ID, run `detcdctl member remove {id:x}` and then `detcdctl member rejoin`",
         config.name
     ))
 }

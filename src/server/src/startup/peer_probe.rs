@@ -12,7 +12,7 @@ use detcd_env::Env;
 use detcd_net::{Route, advice};
 use detcd_proto::raftpb::{InfoRequest, InfoResponse, Member, PeerHeader};
 use detcd_raft::majority;
-use detcd_state::membership::{Members, cluster_id};
+use detcd_state::membership::{Members, cluster_id, has_run};
 use detcd_storage::WalMetadata;
 use futures::FutureExt;
 use futures::future::{join, join_all};
@@ -164,20 +164,27 @@ impl PeerProbe {
         )))
     }
 
-    /// The members of other clusters that have a member at one of these peer URLs.
+    /// The members of other clusters that have a member at one of these peer URLs. A cluster that
+    /// has removed this member's ID counts too, because a wiped founder gets its old IDs again.
     fn conflicts<'a>(
         &'a self,
         own_metadata: WalMetadata,
         own_urls: &'a [String],
     ) -> impl Iterator<Item = &'a (String, InfoResponse)> {
-        let others =
-            self.members.iter().filter(move |(_, info)| info.cluster_id != own_metadata.cluster_id);
-        others.filter(move |(_, info)| {
-            info.members
-                .iter()
-                .flat_map(|member| &member.peer_urls)
-                .any(|url| own_urls.contains(url))
+        self.members.iter().filter(move |(_, info)| {
+            let is_other_cluster = info.cluster_id != own_metadata.cluster_id
+                || info.removed.contains(&own_metadata.member_id);
+            is_other_cluster && member_at(info, own_urls).is_some()
         })
+    }
+
+    /// The first of the `conflicts` that has a leader.
+    fn running_conflict<'a>(
+        &'a self,
+        own_metadata: WalMetadata,
+        own_urls: &'a [String],
+    ) -> Option<&'a (String, InfoResponse)> {
+        self.conflicts(own_metadata, own_urls).find(|(_, info)| info.leader != 0)
     }
 
     /// Refuses to bootstrap an empty cluster in place of one that has data.
@@ -211,11 +218,6 @@ fn has_data(info: &InfoResponse) -> bool {
     is_restored || info.applied > info.members.len() as u64
 }
 
-/// Whether member `id` has ever run. Members publish their client URLs on first startup.
-fn has_run(members: &[Member], id: u64) -> bool {
-    members.iter().any(|member| member.id == id && !member.client_urls.is_empty())
-}
-
 /// Refuses to start a newly restored member while the cluster that it replaces still accepts
 /// writes. Those writes would be lost, and clients would see two histories.
 pub(crate) async fn check_restored(
@@ -235,7 +237,9 @@ pub(crate) async fn check_restored(
     // backup must have been restored before.
     let mut ours =
         peers.members.iter().filter(|(_, info)| info.cluster_id == own_metadata.cluster_id);
-    if let Some((url, _)) = ours.find(|(_, info)| has_run(&info.members, own_metadata.member_id)) {
+    let own_id = own_metadata.member_id;
+    let ran = ours.find(|(_, info)| info.members.iter().any(|it| it.id == own_id && has_run(it)));
+    if let Some((url, _)) = ran {
         return Err(StartError::Config(format!(
             "{} was restored from the same backup and with the same token as the cluster at \
              {url}, which has run since then. To roll back to that backup, stop all members, and \
@@ -248,20 +252,57 @@ pub(crate) async fn check_restored(
     // A restore without flags records etcd's default URL, not the one at which this member runs.
     let recorded = members.get(own_metadata.member_id).map_or(&[][..], |member| &member.peer_urls);
     let own_urls = &[recorded, &config.peer_urls()].concat();
-    let Some((url, info)) =
-        peers.conflicts(own_metadata, own_urls).find(|(_, info)| info.leader != 0)
-    else {
-        return Ok(());
-    };
+    let Some((url, info)) = peers.running_conflict(own_metadata, own_urls) else { return Ok(()) };
     Err(StartError::Config(format!(
         "{} was restored from a backup as a member of the new cluster {:x}, but {url} is a member \
          of cluster {:x}, which has a leader and expects a member at this peer URL. To replace \
          that cluster, stop all its members, restore the same backup on each, and start them. To \
-         keep it, run `detcdctl member rejoin`",
+         keep it, {}",
         config.data_dir.display(),
         own_metadata.cluster_id,
-        info.cluster_id
+        info.cluster_id,
+        rejoin_steps(info, own_urls)
     )))
+}
+
+/// Refuses to start if the configured peers run another cluster that expects a member at this peer
+/// URL. Its clients would otherwise be served from the wrong data.
+pub(crate) async fn check_no_other_cluster(
+    config: &ServerConfig,
+    env: &Env,
+    own_metadata: WalMetadata,
+) -> Result<(), StartError> {
+    let peers = PeerProbe::of_settings(config, env, Some(own_metadata)).await;
+    let own_urls = config.peer_urls();
+    let Some((url, info)) = peers.running_conflict(own_metadata, &own_urls) else { return Ok(()) };
+
+    Err(StartError::Config(format!(
+        "{dir} belongs to member {id:x} of cluster {own:x}, but {url} in --initial-cluster is a \
+         member of cluster {other:x}, which has a leader and expects a member at this peer URL. \
+         This machine may have been started without its configuration, or rejoined with the wrong \
+         --endpoints, in which case that cluster still lists {id:x}. If the data directory is the \
+         right one, correct --initial-cluster. To join the cluster at {url}, {steps}",
+        dir = config.data_dir.display(),
+        id = own_metadata.member_id,
+        own = own_metadata.cluster_id,
+        other = info.cluster_id,
+        steps = rejoin_steps(info, &own_urls),
+    )))
+}
+
+/// The member that a peer lists at any of these URLs.
+fn member_at<'a>(info: &'a InfoResponse, urls: &[String]) -> Option<&'a Member> {
+    info.members.iter().find(|member| member.peer_urls.iter().any(|url| urls.contains(url)))
+}
+
+/// The commands that replace the member that a conflicting cluster lists at `own_urls`.
+fn rejoin_steps(info: &InfoResponse, own_urls: &[String]) -> String {
+    let listed = member_at(info, own_urls).expect("a conflicting cluster lists these URLs");
+    format!(
+        "run `detcdutl set-aside move`, `detcdctl member remove {:x}` and `detcdctl member rejoin` \
+         (docs/runbooks/disaster.md)",
+        listed.id
+    )
 }
 
 /// Rejects `--force-new-cluster` if the cluster works without it, because the other members would

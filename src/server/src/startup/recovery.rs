@@ -2,10 +2,10 @@
 //! `open` has loaded, and applies `--force-new-cluster`.
 
 use super::open::{Found, Opened, open_or_repair};
-use super::peer_probe::{check_forced, check_restored};
+use super::peer_probe::{check_forced, check_no_other_cluster, check_restored};
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
-use super::{corrupt_wal, identity, other_volumes};
+use super::{corrupt_wal, identity, other_history, other_volumes};
 use crate::data_files::table::DataFileTable;
 use crate::integrity::set_aside_copies;
 use crate::lifecycle::HaltFile;
@@ -84,7 +84,11 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     compatibility::check_entries(&log.entries, config.feature_version)?;
     let WalMetadata { cluster_id, member_id } = log.metadata;
 
+    // A member that has just joined has asked the configured peers already.
     let was_forced = was_forced(&data_dir).await;
+    if remotes.is_empty() && !was_forced && may_be_in_wrong_cluster(config, &state, &log) {
+        check_no_other_cluster(config, env, log.metadata).await?;
+    }
     identity::check(config, member_id, &state.members)?;
 
     let next =
@@ -101,6 +105,9 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     }
     let is_corrupt = state.is_lost() || is_corrupt(&state, manifest.as_ref(), &data_dir)?;
     check_peers(config, env, manifest.as_ref(), &state, &log).await?;
+    if !is_corrupt && !config.force_new_cluster && log.hard_state.term > FIRST_TERM {
+        other_history::check(config, env, &data_dir, &state, &log).await?;
+    }
 
     // Do this after all startup checks, or every failed attempt would leave a copy. A member
     // without any checkpoint sets its files aside when it receives a peer's state.
@@ -218,6 +225,22 @@ async fn record_forced_cluster(data_dir: &DataDir) -> Result<(), StorageError> {
     disk.create(&path).await.map_err(|error| StorageError::io(&path, "making", error))?;
     let synced = disk.sync_dir(&data_dir.vote_dir()).await;
     synced.map_err(|error| StorageError::io(&path, "syncing", error))
+}
+
+/// Whether nothing in this directory ties it to the configured peers: either `member rejoin` has
+/// created it and no leader has written to it, or its cluster has never had a second member.
+fn may_be_in_wrong_cluster(config: &ServerConfig, state: &StateMachine, log: &WalState) -> bool {
+    // A restored member that has not run yet gets a more specific error from `check_restored`.
+    let is_unused = log.hard_state.term == FIRST_TERM;
+    if config.force_new_cluster || config.initial_cluster.len() < 2 || is_unused {
+        return false;
+    }
+
+    let changes = log.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange);
+    let members = members_after(state.members.clone(), changes);
+    let is_empty = state.applied().index == 0 && log.entries.is_empty();
+    let is_alone = members.iter().map(|member| member.id).eq([log.metadata.member_id]);
+    is_empty || (is_alone && members.removed().next().is_none())
 }
 
 /// Checks for a running cluster if starting could destroy or replace one.
