@@ -56,13 +56,20 @@ pub async fn remove_unneeded(disk: &dyn Disk, path: &Path) -> Result<(), Storage
 /// Returns `Locked` if another process holds either lock. Also fails if the file can't be opened.
 pub async fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn Send + Sync>, StorageError> {
     let directory = lock_without_file(disk, dir).await?;
+    Ok(Box::new([lock_file(disk, dir).await?, directory]))
+}
 
+/// Locks only the `lock` file of a data or WAL directory.
+///
+/// # Errors
+///
+/// Returns `Locked` if another process holds the lock. Also fails if the file can't be opened.
+pub async fn lock_file(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn Send + Sync>, StorageError> {
     let path = usable_path(disk, dir, "lock").await;
-    let file = disk.lock(&path).await.map_err(|error| match error.kind() {
+    disk.lock(&path).await.map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => StorageError::Locked { path: dir.to_path_buf() },
         _ => StorageError::io(&path, "locking", error),
-    })?;
-    Ok(Box::new([file, directory]))
+    })
 }
 
 /// Like `lock`, for a directory that has no lock file.
