@@ -26,6 +26,16 @@ fn rejoin_with(url: &str, dir: &Path, peer_url: &str) -> Command {
     command
 }
 
+/// Runs the `member remove` command that `error` contains.
+fn follow_removal_advice(url: &str, error: &str) {
+    let advice = error.split('`').find(|text| text.starts_with("detcdctl member remove"));
+    let words = advice.expect(error).split(' ').skip(1);
+
+    // The cluster rejects a removal until its members have been connected for a few seconds.
+    let is_removed = || detcdctl(url).args(words.clone()).run().status.success();
+    eventually(Wait::up_to(LONG_TIMEOUT), "the member is removed", is_removed);
+}
+
 #[tokio::test]
 async fn unsafe_rejoin_changes_nothing() {
     let (mut cluster, urls) = start_three_members(&[]).await;
@@ -55,11 +65,11 @@ async fn unsafe_rejoin_changes_nothing() {
     let output = rejoin_with(&urls[0], &empty, "http://127.0.0.1:1").run();
     assert!(output.stderr.contains("is down") && !empty.exists(), "{output}");
 
-    // Each of these would fail only after the old member had been removed.
+    // Neither of these may remove the old member.
     let malformed = format!("{peer_url},127.0.0.1:1");
     assert_rejected(rejoin_with(&urls[0], &dir, &malformed), &dir, "127.0.0.1:1");
-    let unwritable = Path::new("/proc/detcd");
-    assert_rejected(rejoin_with(&urls[0], unwritable, &peer_url), &dir, "/proc");
+    let mistyped = Path::new("/proc/detcd");
+    assert_rejected(rejoin_with(&urls[0], mistyped, &peer_url), &dir, "empty or unreadable");
 
     let other_cluster = Cluster::start(&crate::binary(), 1, &[]).unwrap();
     let wrong_endpoint = &other_cluster.members[0].client_url;
@@ -84,7 +94,7 @@ async fn interrupted_rejoin_is_repeated_with_authentication() {
     let mut command = rejoin(&urls[0], &cluster.members[2]);
     assert!(!command.output().unwrap().status.success(), "only root may change the membership");
 
-    // The member does not start, so the second attempt replaces the first one's learner.
+    // The member does not start, so the second attempt finds the first one's learner.
     command.args(["--user=root:secret", "--", "false"]);
     for _ in 0..2 {
         let output = command.output().unwrap();
@@ -156,6 +166,7 @@ async fn rejoin_rejects_the_cluster_of_a_wiped_majority() {
     assert_rejected(rejoin(&urls[0], member), &member.dir, "has never run in the cluster");
 
     detcdutl().args(["set-aside", "move", "--data-dir"]).arg(&member.dir).run_ok();
+    follow_removal_advice(&urls[0], &rejoin(&urls[0], member).run().stderr);
     assert!(rejoin(&urls[0], member).run_ok().contains("added as a learner"));
 }
 
@@ -183,9 +194,7 @@ async fn rejoin_adds_a_second_learner_once_the_old_member_is_removed() {
     cluster.kill(2).unwrap();
 
     let mut command = rejoin(&urls[0], &cluster.members[2]);
-    let error = command.run().stderr;
-    let advice = error.split('`').nth(1).unwrap();
-    ctl(&urls[0], advice.strip_prefix("detcdctl ").unwrap());
+    follow_removal_advice(&urls[0], &command.run().stderr);
 
     assert!(command.run_ok().contains("added as a learner"));
 }
@@ -291,4 +300,96 @@ fn directory_of_a_replaced_member_is_rejected_with_the_next_step() {
 
     // The cluster has a record of the removal, as it has after an interrupted attempt.
     assert!(rejoin(&url, member).run_ok().contains("The data is now in"));
+}
+
+#[tokio::test]
+async fn empty_directory_removes_no_member() {
+    let (mut cluster, urls) = start_three_members(&[]).await;
+    move_leader(&urls, 0).await;
+    let members = ctl(&urls[0], "member list");
+
+    // The URL could be mistyped, and belong to a member that is only rebooting.
+    wipe(&mut cluster, &[2]);
+    let member = &cluster.members[2];
+    let output = rejoin(&urls[0], member).run();
+    assert!(!output.status.success() && output.stderr.contains(&member.name), "{output}");
+    assert_eq!(ctl(&urls[0], "member list"), members);
+    assert!(!member.dir.exists());
+
+    follow_removal_advice(&urls[0], &output.stderr);
+    assert!(rejoin(&urls[0], member).run_ok().contains("added as a learner"));
+}
+
+#[tokio::test]
+async fn directory_of_another_cluster_is_not_set_aside() {
+    let (mut cluster, urls) = start_three_members(&[]).await;
+    move_leader(&urls, 0).await;
+    let members = ctl(&urls[0], "member list");
+    cluster.kill(2).unwrap();
+
+    let mut other_cluster = Cluster::start(&crate::binary(), 1, &[]).unwrap();
+    other_cluster.kill(0).unwrap();
+    let dir = &other_cluster.members[0].dir;
+    let peer_url = &cluster.members[2].peer_url;
+    for advice in ["detcdutl set-aside move", "detcdctl member remove"] {
+        assert_rejected(rejoin_with(&urls[0], dir, peer_url), dir, advice);
+    }
+    assert_eq!(ctl(&urls[0], "member list"), members);
+}
+
+#[test]
+fn directory_of_etcd_is_not_set_aside() {
+    let (cluster, url) = start_with_spare_machine();
+    let member = &cluster.members[1];
+    for dir in ["member/wal", "member/snap"] {
+        std::fs::create_dir_all(member.dir.join(dir)).unwrap();
+    }
+    std::fs::write(member.dir.join("member/snap/db"), "").unwrap();
+
+    assert_rejected(rejoin(&url, member), &member.dir, "belongs to etcd");
+}
+
+#[tokio::test]
+async fn member_that_rejoined_another_cluster_does_not_start() {
+    let (mut cluster, urls) = start_three_members(&[]).await;
+    move_leader(&urls, 0).await;
+    wipe(&mut cluster, &[2]);
+
+    let staging = Cluster::start(&crate::binary(), 1, &[]).unwrap();
+    rejoin(&staging.members[0].client_url, &cluster.members[2]).run_ok();
+
+    // A supervisor repeats the start.
+    for _ in 0..2 {
+        assert_start_fails(&mut cluster, 2, &[], "expects a member at this peer URL");
+    }
+}
+
+#[tokio::test]
+async fn concurrent_rejoins_replace_the_member_once() {
+    let (mut cluster, urls) = start_three_members(&[]).await;
+    move_leader(&urls, 0).await;
+    cluster.kill(2).unwrap();
+
+    // The start command fails, so that neither run waits for a promotion.
+    let member = &cluster.members[2];
+    let run = || rejoin(&urls[0], member).args(["--", "false"]).run().stdout;
+    let outputs = std::thread::scope(|scope| {
+        [scope.spawn(run), scope.spawn(run)].map(|thread| thread.join().unwrap()).concat()
+    });
+    assert_eq!(outputs.matches("removed.").count(), 1, "{outputs}");
+    assert!(!member.dir.join("set-aside/member-2").exists());
+
+    cluster.spawn(2).unwrap();
+    cluster.wait_ready(2, LONG_TIMEOUT).unwrap();
+    assert!(rejoin(&urls[0], &cluster.members[2]).run_ok().contains("has rejoined as a voter"));
+}
+
+#[test]
+fn unwritable_directory_adds_no_member() {
+    let (cluster, url) = start_with_spare_machine();
+    let members = ctl(&url, "member list");
+
+    let output = rejoin_with(&url, Path::new("/proc/detcd"), &cluster.members[1].peer_url).run();
+    assert!(!output.status.success() && output.stderr.contains("/proc"), "{output}");
+    assert_eq!(ctl(&url, "member list"), members);
 }

@@ -1,7 +1,7 @@
 //! `detcdutl set-aside move`: gives a member an empty data directory without deleting its data.
 
 use crate::detcdutl::read_only_disk::ReadOnlyDisk;
-use detcd_env::RealDisk;
+use detcd_env::{Disk, RealDisk};
 use detcd_storage::manifest::Manifest;
 use detcd_storage::{
     FIRST_SEGMENT_BYTES, StorageError, VoteFiles, Wal, WalMetadata, WalOptions, wal_location,
@@ -23,8 +23,9 @@ pub(crate) struct MoveAside {
     wal_dir: Option<PathBuf>,
 }
 
-/// The locks of a data directory and its WAL directory. No member can start while they are held.
-pub(crate) type Locks = [Box<dyn Send + Sync>; 2];
+/// The locks of a data directory and its WAL directory. While they are held, no member can start
+/// and no other command can move the files.
+pub(crate) type Locks = Vec<Box<dyn Send + Sync>>;
 
 /// Moves a stopped member's data and log into `set-aside/`, and prints where they are.
 pub(crate) async fn move_aside(args: &MoveAside) -> Result<(), StorageError> {
@@ -58,7 +59,18 @@ impl MoveAside {
         if wal_location::find(&disk, &member).await.is_ok() && !has_never_started(&member) {
             wal_location::choose(&disk, &member, Some(&wal_dir)).await?;
         }
-        Ok([lock(&self.data_dir).await?, lock(&wal_dir).await?])
+
+        // A directory that does not exist yet has no lock, so its nearest ancestor stands in.
+        let data_dir = absolute(&self.data_dir)?;
+        let existing = nearest_existing(&data_dir);
+        let exclusive = disk.lock_directory(existing).await;
+        let exclusive = exclusive.map_err(|_| StorageError::Locked { path: existing.into() })?;
+
+        // NFS shares only the lock file between machines. It is not created here, because a
+        // root-owned one would permanently block the member from starting.
+        let read_only = ReadOnlyDisk::default();
+        let shared = detcd_storage::lock_file(&read_only, &data_dir).await?;
+        Ok(vec![exclusive, shared, detcd_storage::lock_directory(&read_only, &wal_dir).await?])
     }
 
     /// The IDs in the member's WAL, vote files or checkpoints, or `None` if none of them is
@@ -84,6 +96,16 @@ impl MoveAside {
             }
         }
         None
+    }
+
+    /// Whether the directory holds the data of an etcd member.
+    pub(crate) fn is_etcd(&self) -> bool {
+        self.data_dir.join("member/snap/db").exists()
+    }
+
+    /// Whether no member has opened the directory yet, as after [`start_over`](Self::start_over).
+    pub(crate) fn is_unused(&self) -> bool {
+        matches!(self.data_dir.join("member/runs").try_exists(), Ok(false))
     }
 
     /// Checks that both directories can be modified or created.
@@ -151,8 +173,10 @@ impl MoveAside {
     }
 
     async fn has_data(&self) -> Result<bool, StorageError> {
-        let has_wal = Wal::exists(&RealDisk::blocking(), &self.wal_dir()?).await?;
-        Ok(has_wal || self.member_dir()?.exists())
+        let disk = RealDisk::blocking();
+        Ok(Wal::exists(&disk, &self.wal_dir()?).await?
+            || self.member_dir()?.exists()
+            || detcd_storage::is_move_unfinished(&disk, &self.data_dir).await?)
     }
 
     /// Moves the files, and prints where they are. The caller holds the locks.
@@ -194,12 +218,6 @@ fn nearest_existing(dir: &Path) -> &Path {
 
 fn absolute(path: &Path) -> Result<PathBuf, StorageError> {
     std::path::absolute(path).map_err(|error| StorageError::io(path, "resolving", error))
-}
-
-/// Locks `dir` so that no member can start in it. Does not create the lock file, because a
-/// root-owned one would permanently block the member from starting.
-async fn lock(dir: &Path) -> Result<Box<dyn Send + Sync>, StorageError> {
-    detcd_storage::lock_directory(&ReadOnlyDisk::default(), dir).await
 }
 
 /// Changes the owner of `path` and its parents below `top` to match `top`, because this may run as

@@ -1,5 +1,8 @@
 //! `member rejoin`: replaces the member on this machine with a new one that has a new ID.
 //!
+//! It removes only the member that the data directory names, or a learner at the given peer URLs
+//! that has never started. The flags alone never select a member, because they may be mistyped.
+//!
 //! Every step can be interrupted, and the command repeated. The old data is moved only after the
 //! cluster has accepted the new member, which is a learner until it has caught up, so no step
 //! endangers the quorum.
@@ -18,6 +21,8 @@ use detcd_proto::etcdserverpb::{
     MemberRemoveRequest,
 };
 use detcd_storage::{StorageError, WalMetadata};
+use std::collections::BTreeSet;
+use std::fmt;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -71,24 +76,36 @@ enum RejoinError {
     )]
     OtherUrls { id: u64, urls: String },
     #[error(
-        "--peer-urls belongs to member {listed:x}, but this data directory belongs to member \
-         {own:x}. Nothing was changed. If both flags are correct, first run `detcdutl set-aside \
-         move`"
+        "the cluster at --endpoints runs etcd, which a detcd member can't join \
+         (docs/tutorials/migration.md). Nothing was changed"
     )]
-    OtherMember { listed: u64, own: u64 },
+    EtcdCluster,
     #[error(
-        "this data directory belongs to member {0:x}, which has never run in the cluster at \
+        "this data directory is empty or unreadable, so it does not show which member to replace. \
+         Nothing was changed. If the flags are correct, {0}"
+    )]
+    NoOwner(NextSteps),
+    #[error(
+        "this data directory belongs to etcd. Nothing was changed. If the flags are correct, {0}"
+    )]
+    EtcdDirectory(NextSteps),
+    #[error(
+        "this data directory belongs to member {own:x}, which does not have these --peer-urls. \
+         Nothing was changed. If the flags are correct, {steps}"
+    )]
+    OtherMember { own: u64, steps: NextSteps },
+    #[error(
+        "this data directory belongs to member {own:x}, which has never run in the cluster at \
          --endpoints. That cluster may have been started anew on empty disks, so this directory \
          may hold data that it lacks: see docs/runbooks/disaster.md. Nothing was changed. To join \
-         that cluster without this data, first run `detcdutl set-aside move`"
+         that cluster without this data, {steps}"
     )]
-    OtherHistory(u64),
+    OtherHistory { own: u64, steps: NextSteps },
     #[error(
         "this data directory belongs to cluster {own:x}, but --endpoints leads to cluster \
-         {listed:x}, which has no member at --peer-urls. Nothing was changed. To join that \
-         cluster, first run `detcdutl set-aside move`"
+         {listed:x}. Nothing was changed. If the flags are correct, {steps}"
     )]
-    OtherCluster { listed: u64, own: u64 },
+    OtherCluster { listed: u64, own: u64, steps: NextSteps },
     #[error(
         "no member has these --peer-urls, but member {id:x} at {urls} is down. If that is this \
          machine's former member, correct --peer-urls or run `detcdctl member remove {id:x}`. \
@@ -110,6 +127,37 @@ enum RejoinError {
     Unreachable(u64),
 }
 
+/// The manual steps that confirm a replacement which the data directory does not.
+#[derive(Debug)]
+struct NextSteps {
+    /// Whether the directory holds data that the command will not move.
+    needs_move: bool,
+    /// The member at the peer URLs, if the command will not remove it.
+    blocking: Option<Member>,
+}
+
+impl NextSteps {
+    fn new(needs_move: bool, at_urls: Option<&Member>) -> NextSteps {
+        let blocking = at_urls.filter(|member| !is_new_learner(member)).cloned();
+        NextSteps { needs_move, blocking }
+    }
+}
+
+impl fmt::Display for NextSteps {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(Member { id, name, .. }) = &self.blocking {
+            let name = if name.is_empty() { "not started" } else { name };
+            let name = name.escape_debug();
+            write!(f, "check that member {id:x} ({name}) at --peer-urls is this machine's, ")?;
+            write!(f, "run `detcdctl member remove {id:x}`, ")?;
+        }
+        if self.needs_move {
+            f.write_str("run `detcdutl set-aside move` on this directory, ")?;
+        }
+        f.write_str("and repeat this command")
+    }
+}
+
 impl From<RejoinError> for Failure {
     fn from(error: RejoinError) -> Failure {
         Failure::of(error).explained()
@@ -118,40 +166,48 @@ impl From<RejoinError> for Failure {
 
 /// Runs `member rejoin` for the member with these peer URLs.
 pub(super) async fn rejoin(args: Rejoin, peer_urls: Vec<String>, options: &Options) -> Result<()> {
-    for url in &peer_urls {
-        Url::parse(url).map_err(|error| Failure::usage(format!("bad --peer-urls: {error}")))?;
-    }
+    // The cluster lists URLs in their normalized form.
+    let parsed = peer_urls.iter().map(|url| Url::parse(url).map(|url| url.text));
+    let peer_urls = parsed
+        .collect::<std::result::Result<Vec<_>, _>>()
+        .map_err(|error| Failure::usage(format!("bad --peer-urls: {error}")))?;
     let mut client = options.connect().await?;
+    check_not_etcd(options).await?;
 
-    // A linearizable request proves that the cluster has a quorum.
+    // Lock first, so that a concurrent run can't change the members after they are listed. The
+    // linearizable request proves that the cluster has a quorum.
+    let directories = &args.directories;
+    let locks = lock(directories).await?;
     let listed = client.call(MemberListRequest { linearizable: true }).await?;
     let cluster_id = listed.header.unwrap_or_default().cluster_id;
-    let old = member_at(&listed.members, &peer_urls)?;
+    let at_urls = member_at(&listed.members, &peer_urls)?;
 
-    let locks = lock(&args.directories).await?;
-    let replaced = match args.directories.owner().await {
-        Some(owner) => check_owner(owner, &listed, old, &mut client, options).await?,
-        None if old.is_none() => {
-            check_all_running(&listed.members, options).await.map(|()| None)?
-        }
-        None => old,
+    let owner = directories.owner().await;
+    let replaced = match owner {
+        Some(owner) => check_owner(owner, &listed, at_urls, &mut client, options).await?,
+        None if locks.is_none() => return Err(RejoinError::DirectoryInUse.into()),
+        None => check_no_owner(directories, &listed.members, at_urls, options).await?,
     };
-    let Some(locks) = locks else { return finish_running(old, &mut client, options).await };
-    args.directories.check_writable().map_err(anyhow::Error::new)?;
+    let Some(locks) = locks else { return finish_running(at_urls, &mut client, options).await };
 
-    if let Some(old) = replaced {
-        check_stopped(old, options).await?;
-        check_no_other_learner(old, &listed.members)?;
-        call_when_healthy(&mut client, MemberRemoveRequest { id: old.id }).await?;
-        println!("Member {:x} removed.", old.id);
-    }
-
-    let request = MemberAddRequest { peer_ur_ls: peer_urls, is_learner: true };
-    let new = call_when_healthy(&mut client, request).await?.member.unwrap_or_default();
-    println!("Member {:x} added as a learner.", new.id);
-
-    let metadata = WalMetadata { cluster_id, member_id: new.id };
-    args.directories.start_over(metadata, locks).await.map_err(anyhow::Error::new)?;
+    // An earlier run has prepared this directory, and its member may be about to start.
+    let is_prepared = |member: &&Member| {
+        is_new_learner(member)
+            && directories.is_unused()
+            && owner.is_some_and(|owner| owner.member_id == member.id)
+            && member.peer_ur_ls.iter().collect::<BTreeSet<_>>() == peer_urls.iter().collect()
+    };
+    let new = if let Some(learner) = replaced.filter(is_prepared) {
+        drop(locks);
+        println!("Member {:x} was already added as a learner.", learner.id);
+        learner.clone()
+    } else {
+        directories.check_writable().map_err(anyhow::Error::new)?;
+        let new = replace(replaced, &listed.members, peer_urls, &mut client, options).await?;
+        let metadata = WalMetadata { cluster_id, member_id: new.id };
+        directories.start_over(metadata, locks).await.map_err(anyhow::Error::new)?;
+        new
+    };
 
     if args.start.is_empty() {
         println!(
@@ -161,6 +217,43 @@ pub(super) async fn rejoin(args: Rejoin, peer_urls: Vec<String>, options: &Optio
     }
     start(&args.start).await?;
     promote(&new, &mut client, options).await
+}
+
+/// Removes the stopped member `old`, if there is one, and returns the learner that was added.
+async fn replace(
+    old: Option<&Member>,
+    members: &[Member],
+    peer_urls: Vec<String>,
+    client: &mut Client,
+    options: &Options,
+) -> Result<Member> {
+    if let Some(old) = old {
+        check_stopped(old, options).await?;
+        check_no_other_learner(old, members)?;
+        call_when_healthy(client, MemberRemoveRequest { id: old.id }).await?;
+        println!("Member {:x} removed.", old.id);
+    }
+
+    let request = MemberAddRequest { peer_ur_ls: peer_urls, is_learner: true };
+    let new = call_when_healthy(client, request).await?.member.unwrap_or_default();
+    println!("Member {:x} added as a learner.", new.id);
+    Ok(new)
+}
+
+/// Rejects a cluster whose members serve HTTP, but none of the pages that identify detcd.
+async fn check_not_etcd(options: &Options) -> Result<()> {
+    let probes = probe_cluster(options).await?;
+    let is_detcd = probes.iter().any(|probe| probe.version.is_some() || probe.page.is_some());
+    if !is_detcd && probes.iter().any(|probe| probe.metrics.is_some()) {
+        return Err(RejoinError::EtcdCluster.into());
+    }
+    Ok(())
+}
+
+/// Whether `member` is a learner that has never started, as an interrupted run leaves it. A member
+/// has no name until its first startup.
+fn is_new_learner(member: &Member) -> bool {
+    member.is_learner && member.name.is_empty()
 }
 
 /// The member that has any of these peer URLs. Fails if there are several, because the cluster
@@ -210,62 +303,77 @@ async fn finish_running(
     Ok(())
 }
 
-/// Checks that the directory, which belongs to `owner`, fits the cluster and the member that has
-/// the given peer URLs (`old`). Returns the member to remove.
+/// Checks that the directory, which belongs to `owner`, fits the cluster and the member at the
+/// given peer URLs. Returns the member to remove.
 async fn check_owner<'a>(
     owner: WalMetadata,
     listed: &'a MemberListResponse,
-    old: Option<&'a Member>,
+    at_urls: Option<&'a Member>,
     client: &mut Client,
     options: &Options,
 ) -> Result<Option<&'a Member>> {
+    let own = owner.member_id;
+    let steps = NextSteps::new(/* needs_move */ true, at_urls);
+
     // A majority of the initial members that restart on empty disks form a new cluster with the
     // same IDs. It lists this member, but without the name that a member publishes when it starts.
-    if old.is_some_and(|old| !old.is_learner && old.name.is_empty()) {
-        return Err(RejoinError::OtherHistory(owner.member_id).into());
+    if at_urls.is_some_and(|member| !member.is_learner && member.name.is_empty()) {
+        return Err(RejoinError::OtherHistory { own, steps }.into());
     }
 
-    // A backup that was restored on this member alone leaves it with another cluster ID.
     let cluster_id = listed.header.unwrap_or_default().cluster_id;
     if owner.cluster_id != cluster_id {
-        let error = RejoinError::OtherCluster { listed: cluster_id, own: owner.cluster_id };
-        return if old.is_some() { Ok(old) } else { Err(error.into()) };
+        let own = owner.cluster_id;
+        return Err(RejoinError::OtherCluster { listed: cluster_id, own, steps }.into());
     }
 
-    // An earlier attempt leaves a learner that has never started, and so has no name.
-    let own = listed.members.iter().find(|member| member.id == owner.member_id);
-    match (own, old) {
-        (Some(own), Some(old)) if own.id == old.id => Ok(Some(own)),
-        // That attempt had the wrong peer URLs.
-        (Some(own), None) if own.is_learner && own.name.is_empty() => Ok(Some(own)),
-        (Some(own), Some(_) | None) => {
-            Err(RejoinError::OtherUrls { id: own.id, urls: own.peer_ur_ls.join(",") }.into())
+    match (listed.members.iter().find(|member| member.id == own), at_urls) {
+        (Some(named), Some(at_urls)) if named.id == at_urls.id => Ok(Some(named)),
+        // An earlier run had the wrong peer URLs.
+        (Some(named), None) if is_new_learner(named) => Ok(Some(named)),
+        (Some(named), Some(_) | None) => {
+            Err(RejoinError::OtherUrls { id: own, urls: named.peer_ur_ls.join(",") }.into())
         }
-        (None, Some(old)) if !old.name.is_empty() => {
-            Err(RejoinError::OtherMember { listed: old.id, own: owner.member_id }.into())
+        (None, Some(other)) if !is_new_learner(other) => {
+            Err(RejoinError::OtherMember { own, steps }.into())
         }
-        // An earlier attempt, an operator or `--force-new-cluster` may have removed the owner.
-        (None, Some(_) | None) => {
-            check_removed(owner.member_id, client, options).await?;
-            Ok(old)
+        // An earlier run, an operator or `--force-new-cluster` may have removed the owner.
+        (None, Some(_) | None) if was_removed(own, client, options).await? => Ok(at_urls),
+        (None, Some(_) | None) => Err(RejoinError::OtherHistory { own, steps }.into()),
+    }
+}
+
+/// Like `check_owner`, for a directory that names no detcd member.
+async fn check_no_owner<'a>(
+    directories: &MoveAside,
+    members: &[Member],
+    at_urls: Option<&'a Member>,
+    options: &Options,
+) -> Result<Option<&'a Member>> {
+    if directories.is_etcd() {
+        let steps = NextSteps::new(/* needs_move */ true, at_urls);
+        return Err(RejoinError::EtcdDirectory(steps).into());
+    }
+
+    match at_urls {
+        None => check_all_running(members, options).await.map(|()| None),
+        Some(learner) if is_new_learner(learner) => Ok(at_urls),
+        Some(_) => {
+            Err(RejoinError::NoOwner(NextSteps::new(/* needs_move */ false, at_urls)).into())
         }
     }
 }
 
-/// Checks that the cluster has once removed member `id`. A founder that restarts on an empty disk
-/// has the same cluster ID and may reach any term and index, but knows none of the added members.
+/// Whether the cluster has once removed member `id`. A founder that restarts on an empty disk has
+/// the same cluster ID and may reach any term and index, but knows none of the added members.
 ///
 /// Clients can see removed IDs only in a snapshot, whose `members_removed` bucket stores each
 /// directly before the value `removed`. Searching the stream needs no disk space.
-async fn check_removed(id: u64, client: &mut Client, options: &Options) -> Result<()> {
+async fn was_removed(id: u64, client: &mut Client, options: &Options) -> Result<bool> {
     println!("Reading a snapshot to check that member {id:x} was removed from this cluster.");
 
     let download = Download::start_with_retries(client, options).await?;
-    if download.contains(format!("{id:x}removed").as_bytes()).await? {
-        Ok(())
-    } else {
-        Err(RejoinError::OtherHistory(id).into())
-    }
+    Ok(download.contains(format!("{id:x}removed").as_bytes()).await?)
 }
 
 /// Checks that no member is down. If neither the directory nor the peer URLs identify the old
