@@ -12,10 +12,15 @@ use detcd_proto::unary::{self, SizeLimits};
 use detcd_proto::{Channel, decode};
 use futures::future::BoxFuture;
 use prost::bytes::Bytes;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Request;
+
+/// How long the first login waits for one member before it is also sent to another. This exceeds
+/// the second for which a member delays the rejection of a wrong password.
+const LOGIN_PATIENCE: Duration = Duration::from_millis(1500);
 
 /// A connection to one member of a cluster.
 ///
@@ -56,7 +61,7 @@ impl Client {
 
         let token = config.token.clone();
         let client = Client { config: Arc::new(config), connectors, current, channel, token };
-        client.start(Policy::AtMostOnce).await
+        client.start(Policy::Repeatable).await
     }
 
     /// Like [`Client::connect`], but makes a single attempt on the first endpoint.
@@ -73,16 +78,52 @@ impl Client {
     }
 
     /// Logs in for the first time.
-    fn start(mut self, policy: Policy) -> BoxFuture<'static, Result<Client>> {
+    ///
+    /// A silent member may be partitioned, or merely busy hashing passwords. The login is therefore
+    /// hedged: it stays open while the other members are tried as well.
+    fn start(self, policy: Policy) -> BoxFuture<'static, Result<Client>> {
         let limit = self.config.command_timeout;
+        let may_hedge = policy != Policy::Pinned && self.connectors.len() > 1;
+        let hedge = self.clone().log_in_elsewhere();
+
         let logging_in = async move {
-            let mut retry = Retry::new(policy);
-            while let Err(error) = self.log_in().await {
-                self.recover(&mut retry, error).await?;
+            tokio::select! {
+                biased;
+                result = self.log_in_with(Retry::new(policy)) => result,
+                result = hedge, if may_hedge => result,
             }
-            Ok(self)
         };
         Box::pin(async move { timeout(limit, logging_in).await.unwrap_or(Err(Error::Timeout)) })
+    }
+
+    /// Logs in at another member after [`LOGIN_PATIENCE`]. Only a wrong password is a failure,
+    /// because the first member may still accept a login that another one has rejected.
+    async fn log_in_elsewhere(mut self) -> Result<Client> {
+        sleep(LOGIN_PATIENCE).await;
+        let mut retry = Retry::impatient(LOGIN_PATIENCE);
+        self.fail_over(&mut retry).await;
+
+        match self.log_in_with(retry).await {
+            Err(error) if !error.is(detcd_proto::Error::AuthFailed) => pending().await,
+            result => result,
+        }
+    }
+
+    /// Repeats a login until it succeeds or `retry` declares its error final.
+    async fn log_in_with(mut self, mut retry: Retry) -> Result<Client> {
+        let policy = retry.policy;
+        let started_at = Instant::now();
+        let mut has_warned = false;
+
+        while let Err(error) = retry.attempt(self.log_in(policy)).await {
+            // A long-running command has no timeout after which the outage could be reported.
+            if !has_warned && error.is_outage() && started_at.elapsed() > ATTEMPT_TIMEOUT {
+                self.warn(&error);
+                has_warned = true;
+            }
+            self.recover(&mut retry, error).await?;
+        }
+        Ok(self)
     }
 
     /// Sends a request with the command timeout, reauthenticating if the token is stale. During an
@@ -161,7 +202,7 @@ impl Client {
                     Some(Remedy::FailOver) => break,
                     Some(Remedy::LogIn) => {
                         sleep(RETRY_PAUSE).await;
-                        match retry.attempt(self.log_in()).await {
+                        match retry.attempt(self.log_in(retry.policy)).await {
                             Ok(()) => return Ok(()),
                             Err(login_error) => error = login_error,
                         }
@@ -258,10 +299,7 @@ impl Client {
     /// Like [`Client::request`], but a member without a leader fails the request instead of holding
     /// it, as with clientv3's `WithRequireLeader`.
     pub(crate) fn request_requiring_leader<T>(&self, message: T) -> Request<T> {
-        let mut request = self.request(message);
-        let value = "true".parse().expect("header value should be ASCII");
-        request.metadata_mut().insert("hasleader", value);
-        request
+        requiring_leader(self.request(message))
     }
 
     fn send_within(
@@ -337,7 +375,7 @@ impl Client {
     }
 
     /// Makes one attempt to obtain a new token. Does nothing if the client has no password.
-    async fn log_in(&mut self) -> Result<()> {
+    async fn log_in(&mut self, policy: Policy) -> Result<()> {
         if matches!(self.credentials(), Credentials::None | Credentials::FixedToken) {
             return Ok(());
         }
@@ -345,7 +383,11 @@ impl Client {
         let Config { user, password, .. } = &*self.config;
         let request = AuthenticateRequest { name: user.clone(), password: password.clone() };
         let EncodedRequest { path, message } = EncodedRequest::new(request);
-        let response = unary::call(self.channel(), path, Request::new(message), SizeLimits::MAX);
+
+        // A login needs a quorum, so a member without a leader would hold it until it times out.
+        let request = Request::new(message);
+        let request = if policy == Policy::Pinned { request } else { requiring_leader(request) };
+        let response = unary::call(self.channel(), path, request, SizeLimits::MAX);
 
         match response.await.and_then(decode::<AuthenticateResponse>).map_err(Error::Login) {
             Ok(response) => self.token = response.token,
@@ -355,4 +397,10 @@ impl Client {
         }
         Ok(())
     }
+}
+
+fn requiring_leader<T>(mut request: Request<T>) -> Request<T> {
+    let value = "true".parse().expect("header value should be ASCII");
+    request.metadata_mut().insert("hasleader", value);
+    request
 }

@@ -3,8 +3,8 @@
 mod endpoint;
 
 use crate::config::Config;
-use crate::error::{BoxError, ConfigError, DialError, DialErrorKind, Error, Result, root_cause};
-use crate::preface::{PrefaceSender, PrefaceStream, closed_by_server};
+use crate::error::{BoxError, ConfigError, DialError, DialErrorKind, Result, root_cause};
+use crate::preface::PrefaceStream;
 use detcd_config::url::{Scheme, Url};
 use detcd_config::{PortTls, Tls, Version};
 use detcd_env::{Resolver, read_in_pool};
@@ -24,7 +24,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::sync::mpsc;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{self, AlertDescription, CertificateError, ClientConfig};
@@ -57,7 +56,7 @@ impl Connector {
     /// Creates a connector for `address` with the TLS settings in `config`.
     ///
     /// # Errors
-    /// Returns [`Error::Config`] if the address or the TLS settings are invalid.
+    /// Returns `Error::Config` if the address or the TLS settings are invalid.
     pub fn new(address: &str, config: &Config) -> Result<Connector> {
         Ok(Connector::all(&config.with_endpoint(address))?.remove(0))
     }
@@ -123,10 +122,11 @@ impl Connector {
         }
     }
 
-    /// Opens a gRPC connection and waits for the server's first bytes.
+    /// Opens a gRPC connection and waits for the server's first bytes. The channel redials in the
+    /// same way after it loses its connection.
     ///
     /// # Errors
-    /// Returns [`Error::Dial`] if the connection fails or the dial timeout expires.
+    /// Returns `Error::Dial` if the connection fails or the dial timeout expires.
     pub fn channel<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Channel>> {
         Box::pin(async move {
             let endpoint = Endpoint::from_shared(format!("http://{}", self.host()))
@@ -136,29 +136,24 @@ impl Connector {
                 .keep_alive_timeout(config.keepalive_timeout)
                 .keep_alive_while_idle(true);
 
-            match tokio::time::timeout(config.dial_timeout, self.connect(endpoint, config)).await {
-                Ok(connected) => {
-                    Ok(connected.map_err(|error| self.add_client_certificate_date(error))?)
-                }
-                Err(_) => Err(Error::Dial(self.timeout_error())),
-            }
+            // As in grpc-go, the keepalive timeout also applies to unacknowledged writes.
+            let mut connector = self.clone();
+            connector.options.write_timeout = Some(config.keepalive_timeout);
+
+            let dialer = GrpcDialer { connector, timeout: config.dial_timeout };
+            Ok(endpoint.connect_with_connector(dialer).await.map_err(|error| dial_error(&error))?)
         })
     }
 
-    /// Opens the channel and waits for the server's first bytes (its HTTP/2 preface), because a
-    /// member accepts connections even when it is not serving clients.
-    async fn connect(&self, endpoint: Endpoint, config: &Config) -> Result<Channel, DialError> {
-        // As in grpc-go, the keepalive timeout also applies to unacknowledged writes.
-        let mut connector = self.clone();
-        connector.options.write_timeout = Some(config.keepalive_timeout);
-
-        let (preface_sender, mut preface_receiver) = mpsc::channel(1);
-        let channel =
-            endpoint.connect_with_connector(GrpcDialer { connector, preface_sender }).await;
-        let channel = channel.map_err(|error| dial_error(&error))?;
-
-        preface_receiver.recv().await.ok_or_else(closed_by_server)??;
-        Ok(channel)
+    /// Opens an HTTP/2 connection and waits for the server's preface, for at most `limit`.
+    async fn dial(&self, limit: Duration) -> Result<PrefaceStream, DialError> {
+        let dialing = async {
+            let stream = self.open("h2").await.map_err(|error| DialError::from(&error))?;
+            PrefaceStream::handshake(stream).await
+        };
+        let dialed =
+            tokio::time::timeout(limit, dialing).await.map_err(|_| self.timeout_error())?;
+        dialed.map_err(|error| self.add_client_certificate_date(error))
     }
 
     /// Adds the client certificate's date to an error about it, because a TLS alert has no details.
@@ -365,7 +360,7 @@ impl From<&io::Error> for DialError {
 /// Dials the connections for one channel.
 struct GrpcDialer {
     connector: Connector,
-    preface_sender: PrefaceSender,
+    timeout: Duration,
 }
 
 impl Service<Uri> for GrpcDialer {
@@ -379,11 +374,8 @@ impl Service<Uri> for GrpcDialer {
 
     fn call(&mut self, _uri: Uri) -> Self::Future {
         let connector = self.connector.clone();
-        let preface_sender = self.preface_sender.clone();
-        Box::pin(async move {
-            let stream = connector.open("h2").await.map_err(|error| DialError::from(&error))?;
-            Ok(TokioIo::new(PrefaceStream::new(stream, preface_sender)))
-        })
+        let limit = self.timeout;
+        Box::pin(async move { Ok(TokioIo::new(connector.dial(limit).await?)) })
     }
 }
 

@@ -8,9 +8,10 @@
 //! | the token is stale or missing | log in again | all requests |
 //! | a learner rejected the request | switch to a voter | all requests |
 //! | no member processed the request | fail over | all but pinned requests |
+//! | an outage during a login | fail over | all but pinned requests |
 //! | an outage, with an unknown outcome | fail over | repeatable and persistent requests |
 //!
-//! In the first three cases the request had no effect, so a write is applied at most once.
+//! In the first four cases the request had no effect, so a write is applied at most once.
 
 use crate::error::{Error, Result};
 use detcd_proto::Error::{
@@ -90,6 +91,11 @@ impl Retry {
         Retry { attempt_timeout: Some(attempt_timeout), ..Retry::new(Policy::Persistent) }
     }
 
+    /// Like [`Retry::repeatable`], but each attempt has a deadline.
+    pub(crate) fn impatient(attempt_timeout: Duration) -> Retry {
+        Retry { attempt_timeout: Some(attempt_timeout), ..Retry::repeatable() }
+    }
+
     pub(crate) fn new(policy: Policy) -> Retry {
         Retry {
             policy,
@@ -122,6 +128,7 @@ impl Retry {
 
         let may_resend = match self.policy {
             Policy::Pinned => false,
+            Policy::AtMostOnce if matches!(error, Error::Login(_)) => error.is_outage(),
             Policy::AtMostOnce => error.is_unsent(),
             Policy::Repeatable | Policy::Persistent => error.is_outage(),
         };
@@ -181,6 +188,15 @@ mod tests {
             assert_eq!(remedy(Policy::AtMostOnce, &error), Some(Remedy::FailOver), "{error}");
             assert_eq!(remedy(Policy::Pinned, &error), None, "{error}");
         }
+    }
+
+    #[test]
+    fn outage_during_a_login_does_not_fail_a_write() {
+        let outage = Error::Login(to_status(detcd_proto::Error::Stopped));
+        assert_eq!(remedy(Policy::AtMostOnce, &outage), Some(Remedy::FailOver));
+
+        let rejection = Error::Login(to_status(detcd_proto::Error::AuthFailed));
+        assert_eq!(remedy(Policy::AtMostOnce, &rejection), None);
     }
 
     #[test]

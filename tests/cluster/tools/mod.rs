@@ -3,11 +3,13 @@
 //! - [`failover`]: long-running commands whose member fails.
 //! - [`keep_alive`]: lease renewals that get no response.
 //! - [`learner_endpoints`]: endpoints that are learners.
+//! - [`restarts`]: writes during graceful restarts.
 //! - [`scripts`]: exit codes, standard streams and mutual exclusion when something fails.
 //! - [`wal_dump`]: `detcdutl wal dump`.
 
 mod failover;
 mod keep_alive;
 mod learner_endpoints;
+mod restarts;
 mod scripts;
 mod wal_dump;
