@@ -3,7 +3,12 @@
 //!
 //! The macros here shadow those of `std`, which panic on a closed pipe. SIGPIPE stays ignored: its
 //! default action would also kill the process when a member closes a socket.
+//!
+//! The macros also escape control characters other than newlines and tabs, so that no message can
+//! pass a user's escape sequences to the terminal. Colors, and data that etcdctl prints verbatim,
+//! must go through [`write`].
 
+use crate::escape::printable_lines;
 use std::io::{ErrorKind, Write};
 
 /// The exit code that a shell reports for SIGPIPE (13), which is what terminates etcd's tools.
@@ -20,12 +25,16 @@ pub(crate) fn write(mut stream: impl Write, bytes: &[u8]) {
     }
 }
 
-pub(crate) fn write_diagnostic(bytes: &[u8]) {
-    drop(std::io::stderr().write_all(bytes));
+pub(crate) fn write_text(text: &str) {
+    write(std::io::stdout(), printable_lines(text).as_bytes());
+}
+
+pub(crate) fn write_diagnostic(text: &str) {
+    drop(std::io::stderr().write_all(printable_lines(text).as_bytes()));
 }
 
 macro_rules! print {
-    ($($text:tt)+) => { $crate::stdio::write(std::io::stdout(), format!($($text)+).as_bytes()) };
+    ($($text:tt)+) => { $crate::stdio::write_text(&format!($($text)+)) };
 }
 
 macro_rules! println {
@@ -34,6 +43,6 @@ macro_rules! println {
 
 macro_rules! eprintln {
     ($($text:tt)+) => {
-        $crate::stdio::write_diagnostic((format!($($text)+) + "\n").as_bytes())
+        $crate::stdio::write_diagnostic(&(format!($($text)+) + "\n"))
     };
 }

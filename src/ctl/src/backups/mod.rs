@@ -4,6 +4,7 @@
 mod restore_lock;
 pub(crate) mod table;
 
+use crate::escape::shell_word;
 use crate::help::examples;
 use crate::local_error::{LocalError, prefixed};
 use anyhow::{Result, bail};
@@ -379,7 +380,7 @@ async fn advise(backup: &BackupFile, options: &RestoreOptions) {
              not be part of this cluster. To include them all, use --initial-cluster {}",
             options.initial_cluster.len(),
             old.len(),
-            initial_cluster(&old)
+            shell_word(&initial_cluster(&old))
         );
     }
     eprintln!(

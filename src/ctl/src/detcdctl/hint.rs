@@ -6,10 +6,10 @@
 use crate::detcdctl::failure::cause::{Cause, FailedEndpoint};
 use crate::detcdctl::failure::{BAD_ARGUMENTS, BAD_FEATURE, BAD_INPUT, Failure};
 use crate::detcdctl::output::background::FLUSH_TIMEOUT;
-use crate::detcdctl::output::quoting::printable;
 use crate::detcdctl::probe::connect_failure::ConnectFailure;
 use crate::detcdctl::probe::metrics::Metrics;
 use crate::detcdctl::probe::recordings::ClientPorts;
+use crate::escape::printable;
 use crate::local_hint;
 use clap::Command;
 use detcd_client::{Client, Config, Connector, DialError, StatusPage, WireError};
@@ -57,8 +57,13 @@ pub(crate) async fn report(failure: &Failure, config: Option<&Config>, root: &Co
 
 /// Like [`report`], but probes nothing, and waits at most `limit` for a blocked stderr.
 pub(crate) fn report_within(failure: &Failure, limit: Duration) {
+    print_last(&describe(failure), limit);
+}
+
+/// The error line and a hint that needs no probing, without a final newline.
+pub(crate) fn describe(failure: &Failure) -> String {
     let hint = failure.cause.fixed_hint().unwrap_or(DOCTOR);
-    print_last(&format!("Error: {}\nHint: {hint}", failure.text), limit);
+    format!("Error: {}\nHint: {hint}", printable(&failure.text))
 }
 
 /// Chooses the hint for a failure. If its cause has no fixed hint, this may probe the endpoints.

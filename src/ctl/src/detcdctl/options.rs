@@ -8,6 +8,7 @@ use crate::detcdctl::list_flag;
 use crate::detcdctl::output::background::BackgroundWriter;
 use crate::detcdctl::output::{Format, Output};
 use crate::detcdctl::password::ask_password;
+use crate::escape::printable;
 use clap::error::ContextKind;
 use clap::parser::ValueSource;
 use clap::{
@@ -154,10 +155,11 @@ impl Options {
     pub(crate) fn session_config(&self, stderr: &BackgroundWriter) -> Config {
         let mut config = self.client.clone();
         let warnings = stderr.clone();
-        config.on_warning = Arc::new(move |line| warnings.write(format!("Warning: {line}\n")));
+        config.on_warning =
+            Arc::new(move |line| warnings.write(format!("Warning: {}\n", printable(line))));
         if self.debug {
             let dials = stderr.clone();
-            config.on_dial = Arc::new(move |line| dials.write(format!("{line}\n")));
+            config.on_dial = Arc::new(move |line| dials.write(format!("{}\n", printable(line))));
         }
         config
     }
@@ -202,11 +204,11 @@ impl Options {
             dial_timeout: or_never(flags.dial_timeout),
             keepalive_time: or_never(flags.keepalive_time),
             keepalive_timeout: or_never(flags.keepalive_timeout),
-            on_warning: Arc::new(|line| eprintln!("Warning: {line}")),
+            on_warning: Arc::new(|line| eprintln!("Warning: {}", printable(line))),
             ..Config::default()
         };
         if flags.debug {
-            client.on_dial = Arc::new(|line| eprintln!("{line}"));
+            client.on_dial = Arc::new(|line| eprintln!("{}", printable(line)));
         }
         if flags.max_request_bytes != 0 {
             client.max_request_bytes = flags.max_request_bytes;
@@ -259,6 +261,9 @@ fn parse(matches: &ArgMatches) -> Result<Flags> {
         let long = arg.get_long().expect("each flag has a long name");
         let mut values = raw_values(matches, id);
         if !is_given(matches, id) {
+            if env::var_os(variable(id)).is_some_and(|value| value.to_str().is_none()) {
+                return Err(Failure::usage(format!("{} is not valid UTF-8", variable(id))));
+            }
             replace_if_malformed(&command, id, long, &mut values);
         }
 

@@ -1,5 +1,6 @@
 //! Formats log entry contents as human-readable text, or as JSON with base64 bytes like etcd.
 
+use crate::escape::printable;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::raftpb::{ConfChange, LeaseRemaining, Member};
@@ -60,7 +61,7 @@ impl fmt::Display for DisplayValue {
                 write!(f, "\"{begin}\"... ({length} bytes)")
             }
             DisplayValue::Bytes(bytes) => write!(f, "\"{}\"", bytes.escape_ascii()),
-            DisplayValue::Text(text) => write!(f, "{text}"),
+            DisplayValue::Text(text) => f.write_str(&printable(text)),
             DisplayValue::Number(number) => write!(f, "{number}"),
             DisplayValue::List(list) => {
                 let list: Vec<String> = list.iter().map(DisplayValue::to_string).collect();

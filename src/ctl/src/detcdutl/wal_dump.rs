@@ -1,6 +1,7 @@
 //! `detcdutl wal dump`: prints a member's WAL records in write order, like `etcd-dump-logs`.
 
 use crate::detcdutl::display_value::{DisplayValue, conf_change, request};
+use crate::escape::printable;
 use crate::local_error::prefixed;
 use anyhow::{Result, bail};
 use clap::{ArgGroup, Args, Subcommand};
@@ -188,7 +189,7 @@ impl<W: Write> Printer<W> {
             EntryData::Change(value) => line["change"] = value.to_json(),
             EntryData::Unknown(error) => line["error"] = error.into(),
         }
-        writeln!(self.out, "{line}")
+        writeln!(self.out, "{}", printable(&line.to_string()))
     }
 
     fn hard_state(&mut self, state: &HardState) -> io::Result<()> {

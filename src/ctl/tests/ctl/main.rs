@@ -12,6 +12,7 @@ mod backup_stale;
 mod backup_status;
 mod doctor;
 mod endpoints;
+mod escapes;
 mod etcd_flags;
 mod help;
 mod hints;

@@ -262,7 +262,7 @@ async fn list(consistency: &str, options: &Options) -> Result<()> {
     match options.output.format {
         Format::Table => {
             let head = ["id", "status", "name", "peer addrs", "client addrs", "is learner"];
-            print!("{}", table(&head, &rows));
+            print(table(&head, &rows).as_bytes());
         }
         Format::Json if options.output.hex => {
             print(hex_json(response.header, None, &response.members).as_bytes());

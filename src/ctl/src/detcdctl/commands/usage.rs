@@ -4,7 +4,8 @@ use crate::backups::table::size;
 use crate::detcdctl::args::bytes;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
-use crate::detcdctl::output::{Format, json, print, progress_bar};
+use crate::detcdctl::output::quoting::quote_if_needed;
+use crate::detcdctl::output::{Format, json, progress_bar};
 use crate::help::positionals;
 use bytes::Bytes;
 use clap::Args;
@@ -126,8 +127,12 @@ fn sum(rows: &[(Vec<u8>, Usage)]) -> Usage {
 
 fn print_row(name: &[u8], usage: Usage, total: Usage) {
     let percent = (usage.bytes * 100).checked_div(total.bytes).unwrap_or(0);
-    let numbers = format!("{:>8}  {percent:3}%  {:>10}  ", size(usage.bytes), usage.keys);
-    print(&[numbers.as_bytes(), name, b"\n"].concat());
+    println!(
+        "{:>8}  {percent:3}%  {:>10}  {}",
+        size(usage.bytes),
+        usage.keys,
+        quote_if_needed(name)
+    );
 }
 
 /// Sums the keys under `prefix` by their next `parts` path segments. It reads page by page, at the

@@ -15,11 +15,11 @@ use crate::detcdctl::doctor::finding::{Finding, Severity};
 use crate::detcdctl::doctor::peer_port::open_to_clients;
 use crate::detcdctl::failure::{BAD_CONNECTION, ERROR, Failure, Result};
 use crate::detcdctl::options::Options;
-use crate::detcdctl::output::quoting::printable;
-use crate::detcdctl::output::{Format, json};
+use crate::detcdctl::output::{self, Format, json};
 use crate::detcdctl::probe::metrics::Metrics;
 use crate::detcdctl::probe::recordings::ClientPorts;
 use crate::detcdctl::probe::{Probe, probe_cluster};
+use crate::escape::printable;
 use clap::Args;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::AuthStatusRequest;
@@ -150,7 +150,7 @@ fn print_past_faults(faults: &Diagnosis) {
     println!("\nRecently resolved faults (see `detcdctl timeline` for details):");
     for cause in past.iter().rev().take(PAST_FAULTS_MAX) {
         let seconds = (faults.end - cause.to) / 1_000_000;
-        println!("  until {seconds} s ago: {}", faults.describe(cause));
+        println!("  until {seconds} s ago: {}", printable(&faults.describe(cause)));
     }
 }
 
@@ -220,10 +220,10 @@ fn print(probes: &[Probe], findings: &[Finding]) {
     }
 
     if findings.is_empty() {
-        println!("{}", paint("32", "No problems found."));
+        output::print(format!("{}\n", paint("32", "No problems found.")).as_bytes());
     }
     for finding in findings {
-        println!("\n{}", to_text(finding));
+        output::print(format!("\n{}\n", to_text(finding)).as_bytes());
     }
 }
 
@@ -260,9 +260,9 @@ mod tests {
     }
 
     #[test]
-    fn control_characters_in_findings_are_replaced() {
+    fn control_characters_in_findings_are_escaped() {
         let message = "x\x1b[31m\n\u{9b} is slow.".to_string();
         let finding = Finding { severity: Severity::Advice, message, remedy: "", page: "" };
-        assert!(to_text(&finding).contains("  x?[31m?? is slow.\n"));
+        assert!(to_text(&finding).contains("  x\\u001b[31m\\u000a\\u009b is slow.\n"));
     }
 }

@@ -1,10 +1,7 @@
 //! Go-style string quoting, and splitting lines into words.
 
-/// Replaces control characters, so that text from a server, such as its name, cannot inject
-/// terminal escape sequences.
-pub(crate) fn printable(text: &str) -> String {
-    text.replace(char::is_control, "?")
-}
+use crate::escape::is_unprintable;
+pub(crate) use crate::escape::printable;
 
 /// Quotes bytes like Go's `%q`.
 pub(crate) fn quote(bytes: &[u8]) -> String {
@@ -24,7 +21,7 @@ pub(crate) fn quote(bytes: &[u8]) -> String {
                 letter if letter.is_ascii_control() => {
                     quoted.push_str(&format!("\\x{:02x}", letter as u32));
                 }
-                letter if letter.is_control() || (letter.is_whitespace() && letter != ' ') => {
+                letter if is_unprintable(letter) || (letter.is_whitespace() && letter != ' ') => {
                     quoted.push_str(&format!("\\u{:04x}", letter as u32))
                 }
                 letter => quoted.push(letter),
@@ -36,6 +33,14 @@ pub(crate) fn quote(bytes: &[u8]) -> String {
     }
     quoted.push('"');
     quoted
+}
+
+/// Returns a key as it is if that is unambiguous and safe to print, and [quoted](quote) otherwise.
+pub(crate) fn quote_if_needed(key: &[u8]) -> String {
+    match str::from_utf8(key) {
+        Ok(text) if !text.starts_with('"') && !text.contains(is_unprintable) => text.to_string(),
+        _ => quote(key),
+    }
 }
 
 /// Parses a double-quoted string at the start of `line`. Returns its bytes and the rest of the
@@ -97,7 +102,7 @@ pub(crate) fn split_before(text: &[u8], matches: impl Fn(&u8) -> bool) -> (&[u8]
 
 /// A line that can't be split into words. Holds the rest of the line, starting at the invalid word.
 #[derive(Debug, thiserror::Error)]
-#[error("unterminated quote or unknown escape sequence: {0}")]
+#[error("unterminated quote, unknown escape sequence or text after a closing quote: {0}")]
 pub(crate) struct QuoteError(String);
 
 /// Splits a line into words, like etcdctl's `Argify`. Only ASCII whitespace separates words, so a
@@ -119,6 +124,8 @@ pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, QuoteError> {
             }
         };
 
+        // A shell reads `"a"z` as one word. As two, it would make `del` delete a range.
+        let word = word.filter(|(_, after)| after.first().is_none_or(u8::is_ascii_whitespace));
         let (word, after) = word.ok_or_else(|| QuoteError(String::from_utf8_lossy(rest).into()))?;
         words.push(word);
         rest = after.trim_ascii_start();

@@ -2,6 +2,7 @@
 
 use super::report::{Condition, Report};
 use super::verdict::{Verdict, newest_intact};
+use crate::escape::{printable, shell_word};
 
 pub(super) fn print_report(report: &Report) {
     println!("member   {report}");
@@ -134,7 +135,7 @@ fn print_losses(best: &Report, kept: u64, reports: &[Report]) {
     let mut unexamined = Vec::new();
     for voter in &best.voters {
         if !reports.iter().any(|report| report.member_id == *voter) {
-            unexamined.push(best.name_of(*voter));
+            unexamined.push(printable(&best.name_of(*voter)));
         }
     }
     if !unexamined.is_empty() {
@@ -148,7 +149,7 @@ fn print_losses(best: &Report, kept: u64, reports: &[Report]) {
 fn print_force_new_cluster(label: &str, report: &Report) {
     println!("{label:8} Recover from entry {} using only {report}:", report.intact.index);
     if report.condition == Condition::Damaged {
-        println!("           detcdutl salvage --data-dir {} --write", quoted(&report.data_dir));
+        println!("           detcdutl salvage --data-dir {} --write", shell_word(&report.data_dir));
     }
     println!("           detcd ITS_USUAL_FLAGS --force-new-cluster");
 }
@@ -160,12 +161,10 @@ fn print_backup_commands(reports: &[Report]) {
 }
 
 fn print_backup_command(report: &Report) {
-    let file = quoted(&format!("{}.db", report.name_of(report.member_id)));
-    println!("           detcdutl salvage --data-dir {} --backup {file}", quoted(&report.data_dir));
-}
-
-/// Quotes a word for a POSIX shell if necessary.
-fn quoted(word: &str) -> String {
-    let is_plain = word.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
-    if is_plain { word.to_string() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    // The file belongs in the current directory, whatever the member is called.
+    let file = shell_word(&format!("{}.db", report.name_of(report.member_id).replace('/', "_")));
+    println!(
+        "           detcdutl salvage --data-dir {} --backup {file}",
+        shell_word(&report.data_dir)
+    );
 }

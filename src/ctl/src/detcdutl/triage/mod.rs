@@ -8,9 +8,14 @@ mod report;
 mod verdict;
 
 use crate::detcdutl::stopped_member::OpenError;
+use crate::escape::shell_word;
+use detcd_env::text;
 use report::Report;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
+
+/// The size limit of a saved file. One report takes less than a kilobyte.
+const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Compare data directories after a disaster and recommend a recovery procedure.
 ///
@@ -43,10 +48,11 @@ pub(crate) async fn triage(args: &Triage) -> Result<(), TriageError> {
 
     // A verdict based on only one machine's directory would be misleading.
     if let Some(path) = &args.save {
+        check_replaceable(path, &args.paths, &reports)?;
         let json = serde_json::to_vec_pretty(&reports).expect("reports are serializable");
         fs::write(path, json).map_err(|error| TriageError::Save(path.clone(), error))?;
         println!("next     Repeat on the other machines, copy the files to one machine, and run:");
-        println!("           detcdutl triage {} OTHER_FILES", path.display());
+        println!("           detcdutl triage {} OTHER_FILES", shell_word(&path.to_string_lossy()));
         return Ok(());
     }
 
@@ -55,9 +61,31 @@ pub(crate) async fn triage(args: &Triage) -> Result<(), TriageError> {
     Ok(())
 }
 
+/// Fails if saving `reports` to `path` would destroy anything but an earlier report on the same
+/// members. After a disaster, a report may be all that is left of another machine.
+fn check_replaceable(
+    path: &Path,
+    inputs: &[PathBuf],
+    reports: &[Report],
+) -> Result<(), TriageError> {
+    if !path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0) {
+        return Ok(());
+    }
+
+    let target = path.canonicalize().ok();
+    if inputs.iter().any(|input| input.canonicalize().ok() == target) {
+        return Err(TriageError::SaveOverInput(path.to_path_buf()));
+    }
+
+    let is_updated = |old: &Report| reports.iter().any(|new| new.member_id == old.member_id);
+    if !load(path).is_ok_and(|old| !old.is_empty() && old.iter().all(is_updated)) {
+        return Err(TriageError::SaveOverOther(path.to_path_buf()));
+    }
+    Ok(())
+}
+
 fn load(path: &Path) -> io::Result<Vec<Report>> {
-    let file = io::BufReader::new(fs::File::open(path)?);
-    let reports: Vec<Report> = serde_json::from_reader(file)?;
+    let reports: Vec<Report> = serde_json::from_slice(&text::read_file(path, FILE_BYTES_MAX)?)?;
     if reports.iter().any(|report| report.readable_count > report.readable.index) {
         return Err(io::Error::other("the entry count exceeds the log's index range"));
     }
@@ -74,6 +102,10 @@ pub(crate) enum TriageError {
     Load(PathBuf, #[source] io::Error),
     #[error("cannot write {0}: {1}")]
     Save(PathBuf, #[source] io::Error),
+    #[error("--save: {0} is also an input; choose another file")]
+    SaveOverInput(PathBuf),
+    #[error("--save: {0} already exists, and is not a report on this member; choose another file")]
+    SaveOverOther(PathBuf),
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! `Report`: what triage needs to know about one data directory.
 
 use crate::detcdutl::stopped_member::{Access, OpenError, StoppedMember};
+use crate::escape::printable;
 use detcd_raft::{EntryKind, Index, Loss, Term};
 use detcd_state::apply::recorded_members;
 use detcd_state::apply::request::{self, Op};
@@ -127,7 +128,7 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} in {}", self.name_of(self.member_id), self.data_dir)
+        out.write_str(&printable(&format!("{} in {}", self.name_of(self.member_id), self.data_dir)))
     }
 }
 
