@@ -62,6 +62,8 @@ fn for_io(error: &io::Error) -> Option<&'static str> {
         }
         ErrorKind::ReadOnlyFilesystem => "Choose a writable path.",
         ErrorKind::StorageFull => "Free some space on that disk, or choose a path on another.",
+        ErrorKind::AlreadyExists => "Choose a path that is not in use.",
+        ErrorKind::FileTooLarge => "Check that this is the intended file, and its size.",
         ErrorKind::IsADirectory => "Specify a file, not a directory.",
         ErrorKind::NotADirectory => "Specify a directory, not a file.",
         _ => return None,

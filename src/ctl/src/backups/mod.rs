@@ -3,6 +3,7 @@
 
 mod restore_lock;
 pub(crate) mod table;
+pub(crate) mod target;
 
 use crate::escape::shell_word;
 use crate::help::examples;

@@ -1,4 +1,4 @@
-//! `backup`: writes backups to a directory, verifies each one, and keeps the most recent.
+//! `backup`: writes backups to a directory, verifies each one, and optionally prunes old ones.
 
 use crate::backups::{PREFIX, SUFFIX, list, revision_of};
 use crate::detcdctl::archive::{continuous, target};
@@ -41,15 +41,15 @@ Examples:
   detcdctl backup /var/backups/detcd
   detcdctl backup /var/backups/detcd --keep 28 --every 6h";
 
-/// Save a snapshot to a backup directory, verify it, and prune old backups.
+/// Save a snapshot to a backup directory and verify it.
 #[derive(Args)]
 #[command(help_template = positionals(&[("<DIR>", "Directory to store backups in")]))]
 #[command(after_help = AFTER_HELP, mut_args(hide_archiver_flag))]
 pub(crate) struct Backup {
     #[arg(hide = true)]
     words: Vec<String>,
-    /// Number of backups to keep, or 0 to keep all.
-    #[arg(long, value_name = "COUNT", default_value_t = 7, conflicts_with = "continuous")]
+    /// Delete all but this many of the newest backups, or none with 0.
+    #[arg(long, value_name = "COUNT", default_value_t = 0, conflicts_with = "continuous")]
     keep: i64,
     /// Keep running and take a backup at this interval, such as 6h or 30m.
     #[arg(long, value_name = "DURATION", default_value = "", conflicts_with = "continuous")]
@@ -251,7 +251,8 @@ async fn delete_old(dir: &Path, keep: usize, newest: &Path, revision: i64) -> Re
         match revision_of(path).await {
             Ok(old_revision) if old_revision > revision => {}
             Ok(_) => {
-                fs::remove_file(path)?;
+                fs::remove_file(path).map_err(|error| prefixed(path.display(), error))?;
+                eprintln!("deleted {}", path.display());
                 // Ignore the error, because only unverified backups have a marker file.
                 fs::remove_file(marker_path(path)).ok();
             }

@@ -5,6 +5,7 @@
 //! The lock uses a separate file because, on SMB, it would block verification from reading the
 //! backup.
 
+use crate::backups::target::check_replaceable;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -27,8 +28,10 @@ pub(crate) struct PartialFile {
 
 impl PartialFile {
     /// Creates a partial file for `target`, and removes this user's stale ones from the same
-    /// directory.
+    /// directory. Fails if `target` is something that a snapshot must not replace.
     pub(crate) fn create(target: &Path) -> io::Result<PartialFile> {
+        check_replaceable(target).map_err(with_path(target))?;
+
         let dir = directory_of(target);
         // The process ID alone is not unique among containers.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
