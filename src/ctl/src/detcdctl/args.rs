@@ -2,6 +2,7 @@
 
 use crate::command_line::go_style;
 use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::output::quoting::quote;
 use bytes::Bytes;
 use clap::Parser;
 use clap::builder::{OsStringValueParser, TypedValueParser};
@@ -21,6 +22,14 @@ pub(crate) fn lossy(word: &[u8]) -> String {
 /// specific message for each command and exits with code 128.
 pub(crate) fn exactly<T, const N: usize>(words: Vec<T>, error: &str) -> Result<[T; N]> {
     words.try_into().map_err(|_| Failure::usage(error))
+}
+
+/// Fails if there are more than `count` positional arguments. etcdctl ignores the others, so that
+/// `put key hello world` stores `hello`.
+pub(crate) fn at_most(words: &[Bytes], count: usize) -> Result<()> {
+    let Some(extra) = words.get(count) else { return Ok(()) };
+    let text = format!("unexpected argument {}; quote text that contains spaces", quote(extra));
+    Err(Failure::usage(text))
 }
 
 /// Parses a line of input as if it were a command line.

@@ -15,6 +15,7 @@ mod commands;
 mod doctor;
 mod failure;
 mod hint;
+mod input;
 mod list_flag;
 mod options;
 mod output;

@@ -16,6 +16,7 @@ mod escapes;
 mod etcd_flags;
 mod help;
 mod hints;
+mod input;
 mod overwrites;
 mod portable;
 mod restore_newest;

@@ -1,12 +1,12 @@
 //! `auth`, `user` and `role`: authentication and role-based access control.
 
-use crate::detcdctl::args::{bytes, exactly, lossy};
+use crate::detcdctl::args::{at_most, bytes, exactly, lossy};
 use crate::detcdctl::commands::keys::UNBOUNDED;
 use crate::detcdctl::failure::cause::{BadArgument, Cause};
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
-use crate::detcdctl::output::{Format, lines};
-use crate::detcdctl::password::ask_password;
+use crate::detcdctl::output::{Format, lines, print};
+use crate::detcdctl::password::{ask_new_password, check_new_password, read_new_password};
 use crate::help::{KEY, RANGE_END, examples, positionals};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -22,7 +22,6 @@ use detcd_proto::etcdserverpb::{
 };
 use detcd_proto::{Error, prefix_end};
 use prost::Message;
-use std::io::BufRead;
 
 const ROOT: &str = "root";
 /// The formats that etcdctl lacks for `auth status`, `user get` and `user list`.
@@ -224,29 +223,8 @@ async fn enable(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Reads a new password, with confirmation if on a terminal.
-pub(crate) fn new_password(user: &str, from_terminal: bool) -> Result<String> {
-    if !from_terminal {
-        let mut line = String::new();
-        std::io::stdin().lock().read_line(&mut line)?;
-        return Ok(line.split_whitespace().next().unwrap_or_default().to_string());
-    }
-
-    let password = prompt_password(format!("Password of {user}: "))?;
-    if password.is_empty() {
-        return Err(Failure::usage("empty password"));
-    }
-    if password != prompt_password(format!("Type password of {user} again for confirmation: "))? {
-        return Err(Failure::usage("given passwords are different"));
-    }
-    Ok(password)
-}
-
-fn prompt_password(prompt: String) -> Result<String> {
-    ask_password(&prompt).map_err(|error| {
-        Failure::usage(format!("failed to ask password: {error}"))
-            .with_bad_argument(BadArgument::NoTerminalForNewPassword)
-    })
+async fn new_password(user: &str, is_interactive: bool) -> Result<String> {
+    if is_interactive { ask_new_password(user) } else { read_new_password().await }
 }
 
 /// Runs `user add`. Unless `--no-password` is set, the password comes from its flag,
@@ -259,9 +237,12 @@ async fn add_user(args: AddUser, options: &Options) -> Result<()> {
         _ if no_password => (word, String::new()),
         _ if !given.is_empty() => (word, given),
         Some(("", _)) => return Err(Failure::usage("empty user name is not allowed")),
-        Some((name, password)) => (name.to_string(), password.to_string()),
+        Some((name, password)) => {
+            check_new_password(password)?;
+            (name.to_string(), password.to_string())
+        }
         None => {
-            let password = new_password(&word, args.interactive)?;
+            let password = new_password(&word, args.interactive).await?;
             (word, password)
         }
     };
@@ -312,7 +293,7 @@ pub(crate) async fn user(args: User, options: &Options) -> Result<()> {
         }
         User::Passwd { words, interactive } => {
             let name = only_name(words, "user", "passwd")?;
-            let password = new_password(&name, interactive)?;
+            let password = new_password(&name, interactive).await?;
             let request =
                 AuthUserChangePasswordRequest { name, password, hashed_password: String::new() };
             let response = options.call(request).await?;
@@ -356,7 +337,7 @@ async fn get_user(name: String, with_roles: bool, options: &Options) -> Result<(
         return Ok(());
     }
 
-    println!("User: {name}");
+    print(format!("User: {name}\n").as_bytes());
     for role in response.roles {
         print!("\n");
         let response = client.call(AuthRoleGetRequest { role: role.clone() }).await?;
@@ -367,6 +348,7 @@ async fn get_user(name: String, with_roles: bool, options: &Options) -> Result<(
 
 /// The range of a permission as (key, range end), from the arguments `KEY [END]` and the flags.
 fn permission_range(args: &Keys, words: &[Bytes]) -> Result<(Bytes, Bytes)> {
+    at_most(words, 2)?;
     if args.prefix && args.from_key {
         return Err(Failure::usage("--from-key and --prefix flags are mutually exclusive"));
     }
@@ -434,6 +416,10 @@ pub(crate) async fn role(args: Role, options: &Options) -> Result<()> {
     Ok(())
 }
 
+fn role_name(word: &[u8]) -> Result<String> {
+    String::from_utf8(word.to_vec()).map_err(|_| Failure::usage("the role name is not valid UTF-8"))
+}
+
 async fn grant(args: Keys, options: &Options) -> Result<()> {
     let words = &args.words;
     if words.len() < 3 {
@@ -443,7 +429,7 @@ async fn grant(args: Keys, options: &Options) -> Result<()> {
         ));
     }
 
-    let name = lossy(&words[0]);
+    let name = role_name(&words[0])?;
     let kind = lossy(&words[1]);
     let Some(perm_type) = Type::from_str_name(&kind.to_uppercase()) else {
         return Err(Failure::usage(format!("invalid permission type: {kind}")));
@@ -476,7 +462,7 @@ async fn revoke(args: Keys, options: &Options) -> Result<()> {
         ));
     }
 
-    let role = lossy(&words[0]);
+    let role = role_name(&words[0])?;
     let shown = lossy(&words[1]);
     let (key, range_end) = permission_range(&args, &words[1..])?;
     let end = lossy(&range_end);

@@ -1,8 +1,9 @@
 //! `get`, `put`, `del` and `compaction`. The first three are also the operations of a transaction.
 
-use crate::detcdctl::args::{bytes, exactly, lossy, parse_decimal, parse_lease_id};
+use crate::detcdctl::args::{at_most, bytes, exactly, lossy, parse_decimal, parse_lease_id};
 use crate::detcdctl::failure::cause::{BadArgument, Cause};
 use crate::detcdctl::failure::{BAD_FEATURE, Failure, Result, with_timeout};
+use crate::detcdctl::input;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::simple::BytesFormatter;
 use crate::detcdctl::output::{Format, Output, print};
@@ -14,7 +15,6 @@ use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use detcd_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
 };
-use std::io::Read;
 use std::time::Duration;
 
 /// In etcd's API, a zero byte is both the lowest key and the end of a range without an upper bound.
@@ -148,6 +148,8 @@ fn range(words: &[Bytes], prefix: bool, from_key: bool) -> Result<(Bytes, Bytes)
             "too many arguments, only accept one argument when `--prefix` or `--from-key` is set",
         ));
     }
+
+    at_most(words, 2)?;
 
     let key = words[0].clone();
     if prefix {
@@ -302,8 +304,8 @@ async fn streamed(client: &mut Client, request: RangeRequest) -> Result<RangeRes
     Ok(whole)
 }
 
-/// Builds the request for `put`. With `may_read_input`, a missing value is read from stdin.
-pub(crate) fn put_request(args: Put, may_read_input: bool) -> Result<PutRequest> {
+/// Builds the request for `put`. With `stdin_bytes_max`, a missing value is read from stdin.
+pub(crate) fn put_request(args: Put, stdin_bytes_max: Option<u64>) -> Result<PutRequest> {
     let missing = "put command needs 1 argument and input from stdin or 2 arguments";
     let mut words = args.words;
     if words.is_empty() {
@@ -315,6 +317,8 @@ pub(crate) fn put_request(args: Put, may_read_input: bool) -> Result<PutRequest>
         return Err(Failure::usage(text));
     }
 
+    at_most(&words, 2)?;
+
     let lease = parse_lease_id(&args.lease).map_err(|error| {
         Failure::usage(format!("bad lease ID ({error}), expecting ID in Hex"))
             .with_bad_argument(BadArgument::LeaseId)
@@ -325,10 +329,7 @@ pub(crate) fn put_request(args: Put, may_read_input: bool) -> Result<PutRequest>
     } else if words.len() > 1 {
         words.swap_remove(1)
     } else {
-        let mut input = Vec::new();
-        if may_read_input {
-            std::io::stdin().read_to_end(&mut input)?;
-        }
+        let input = stdin_bytes_max.map(input::read_value).transpose()?.unwrap_or_default();
         if input.is_empty() {
             return Err(Failure::usage(missing));
         }
@@ -348,7 +349,7 @@ pub(crate) fn put_request(args: Put, may_read_input: bool) -> Result<PutRequest>
 /// Runs `put`. If the arguments have no value, it is read from stdin.
 pub(crate) async fn put(args: Put, options: &Options) -> Result<()> {
     options.output.reject_table()?;
-    let request = put_request(args, true)?;
+    let request = put_request(args, Some(input::size_bytes_max(&options.client)))?;
     let response = options.call(request).await?;
     options.output.print(
         "PutResponse",

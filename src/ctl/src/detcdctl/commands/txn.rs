@@ -3,11 +3,13 @@
 //! The input has three sections: comparisons, success operations and failure operations. As in
 //! etcdctl, an empty line ends each section. Alternatively, each section can start with a heading
 //! (`compares:`, `success:`, `failure:`), in which case empty lines are ignored and the input may
-//! end after any section.
+//! end after any section. Input that is cut short or has text left over is rejected.
 
 use crate::detcdctl::args::{exactly, lossy, parse_words};
 use crate::detcdctl::commands::keys;
+use crate::detcdctl::failure::cause::BadArgument;
 use crate::detcdctl::failure::{BAD_INPUT, Failure, Result};
+use crate::detcdctl::input::{self, Lines, Stdin, trim};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::quoting::{split, split_before, unquote};
 use crate::detcdctl::output::simple::BytesFormatter;
@@ -16,7 +18,10 @@ use clap::{Args, Parser};
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
-use std::io::BufRead;
+use std::io::{BufRead, BufReader, IsTerminal};
+
+/// The limit for comparisons and operations in total. By default, a member accepts 128 per section.
+const OPERATIONS_MAX: usize = 100_000;
 
 const EXAMPLE: &str = "\
 Reads three sections from stdin, each terminated by an empty line: comparisons, operations to run
@@ -56,7 +61,7 @@ enum Operation {
 pub(crate) async fn txn(args: Txn, options: &Options) -> Result<()> {
     let [] = exactly(args.words, "txn command does not accept argument")?;
     options.output.reject_table()?;
-    let request = read(&mut std::io::stdin().lock(), args.interactive)?;
+    let request = read_stdin(args.interactive, input::size_bytes_max(&options.client)).await?;
     let response = options.call(request).await?;
     options.output.print(
         "TxnResponse",
@@ -65,6 +70,32 @@ pub(crate) async fn txn(args: Txn, options: &Options) -> Result<()> {
         |fields| fields.transaction(&response),
     );
     Ok(())
+}
+
+/// Reads a transaction, and checks that a redirected stdin holds nothing else.
+async fn read_stdin(prompts: bool, size_bytes_max: u64) -> Result<TxnRequest> {
+    // In a dialog, waiting for a byte order mark would delay the prompt after an empty line.
+    let is_terminal = std::io::stdin().is_terminal();
+    let stdin = if is_terminal || prompts { Stdin::raw()? } else { Stdin::text()? };
+    let mut lines = Lines::new(BufReader::new(stdin), size_bytes_max);
+
+    let txn = read(&mut lines, prompts)?;
+    if is_terminal {
+        return Ok(txn);
+    }
+
+    let leftover = if prompts {
+        lines.leftover_unless_idle(Vec::new()).await?
+    } else {
+        lines.leftover(b"")?
+    };
+    match leftover {
+        None => Ok(txn),
+        Some(number) => Err(bad_input(format!(
+            "line {number} follows the end of the transaction; each empty line ends one of its \
+             three sections"
+        ))),
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -97,6 +128,11 @@ impl Section {
 
     /// Parses a line of this section, and adds it to the transaction.
     fn add_line(self, line: &[u8], txn: &mut TxnRequest) -> Result<()> {
+        if txn.compare.len() + txn.success.len() + txn.failure.len() == OPERATIONS_MAX {
+            let text = format!("the transaction exceeds the limit of {OPERATIONS_MAX} operations");
+            return Err(bad_input(text));
+        }
+
         match self {
             Section::Compares => txn.compare.push(comparison(line)?),
             Section::Success => txn.success.push(operation(line)?),
@@ -108,7 +144,7 @@ impl Section {
 
 /// Reads a transaction: comparisons, success and failure operations, each ended by an empty line.
 /// After a heading such as `success:`, headings separate the sections instead.
-fn read(input: &mut dyn BufRead, prompts: bool) -> Result<TxnRequest> {
+fn read(input: &mut Lines<impl BufRead>, prompts: bool) -> Result<TxnRequest> {
     let mut txn = TxnRequest::default();
     for section in Section::ALL {
         if prompts {
@@ -116,15 +152,16 @@ fn read(input: &mut dyn BufRead, prompts: bool) -> Result<TxnRequest> {
         }
 
         loop {
-            let raw_line = read_line(input)?;
+            let raw_line = input.read()?;
             let line = trim(&raw_line);
             if let Some(section) = Section::from_heading(line) {
+                check_complete(&raw_line, input.number)?;
                 return read_with_headings(input, section, txn);
             }
 
             // An input that ends early may be truncated, so it must not be sent.
             if !raw_line.ends_with(b"\n") {
-                return Err(bad_input("EOF"));
+                return Err(bad_input("EOF").with_bad_argument(BadArgument::IncompleteTxn));
             }
             if line.is_empty() {
                 break;
@@ -137,15 +174,16 @@ fn read(input: &mut dyn BufRead, prompts: bool) -> Result<TxnRequest> {
 
 /// Reads the rest of the input, after the heading of `section`.
 fn read_with_headings(
-    input: &mut dyn BufRead,
+    input: &mut Lines<impl BufRead>,
     mut section: Section,
     mut txn: TxnRequest,
 ) -> Result<TxnRequest> {
     loop {
-        let raw_line = read_line(input)?;
+        let raw_line = input.read()?;
         if raw_line.is_empty() {
             return Ok(txn);
         }
+        check_complete(&raw_line, input.number)?;
 
         let line = trim(&raw_line);
         if let Some(next) = Section::from_heading(line) {
@@ -156,16 +194,14 @@ fn read_with_headings(
     }
 }
 
-/// The next line with its newline, if any. It need not be UTF-8, and is empty at the end of input.
-fn read_line(input: &mut dyn BufRead) -> Result<Vec<u8>> {
-    let mut line = Vec::new();
-    input.read_until(b'\n', &mut line)?;
-    Ok(line)
-}
-
-/// Like Go's `TrimSpace`, this removes Unicode whitespace too.
-fn trim(line: &[u8]) -> &[u8] {
-    str::from_utf8(line).map_or(line.trim_ascii(), |text| text.trim().as_bytes())
+/// Rejects a line that may have been cut short, as in `del --prefix /app/` for `/app/cache/`.
+fn check_complete(raw_line: &[u8], number: usize) -> Result<()> {
+    if raw_line.ends_with(b"\n") {
+        return Ok(());
+    }
+    Err(bad_input(format!(
+        "line {number} does not end with a newline, so the input may be truncated"
+    )))
 }
 
 fn bad_input(text: impl Into<String>) -> Failure {
@@ -252,8 +288,8 @@ fn operation(line: &[u8]) -> Result<RequestOp> {
         parse_words(words).map_err(|_| bad_input(format!("invalid txn request: {line}")))?;
     let request = match operation {
         Operation::Get(args) => Request::RequestRange(keys::range_request(&args)?),
-        // `false`: the value can't come from stdin, which holds the transaction.
-        Operation::Put(args) => Request::RequestPut(keys::put_request(args, false)?),
+        // `None`: the value can't come from stdin, which holds the transaction.
+        Operation::Put(args) => Request::RequestPut(keys::put_request(args, None)?),
         Operation::Del(args) => Request::RequestDeleteRange(keys::delete_request(&args)?),
     };
     Ok(RequestOp { request: Some(request) })
@@ -262,10 +298,9 @@ fn operation(line: &[u8]) -> Result<RequestOp> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::io::Cursor;
 
     fn parsed(text: &str) -> Result<TxnRequest> {
-        read(&mut Cursor::new(text), false)
+        read(&mut Lines::new(text.as_bytes(), u64::MAX), false)
     }
 
     #[test]
@@ -287,7 +322,7 @@ mod tests {
     fn only_ascii_whitespace_separates_words() {
         for key in ["a\u{a0}z".as_bytes(), "a\u{3000}z".as_bytes(), b"a\xffz"] {
             let input = [b"\ndel ", key, b"\n\n\n"].concat();
-            let txn = read(&mut Cursor::new(input), false).unwrap();
+            let txn = read(&mut Lines::new(&input[..], u64::MAX), false).unwrap();
 
             let Some(Request::RequestDeleteRange(delete)) = &txn.success[0].request else {
                 panic!("a delete")

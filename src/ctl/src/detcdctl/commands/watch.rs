@@ -4,6 +4,7 @@ use crate::detcdctl::args::{bytes, lossy, parse_words};
 use crate::detcdctl::commands::lock::describe_exit;
 use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{BAD_INPUT, ERROR, Failure, INTERRUPTED, Result};
+use crate::detcdctl::input::Stdin;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::quoting::{quote, split};
 use crate::detcdctl::output::simple::BytesFormatter;
@@ -12,16 +13,20 @@ use crate::help::{RANGE_END, examples, positionals};
 use bytes::Bytes;
 use clap::Parser;
 use detcd_client::{ResumingWatch, cancel_reason, prefix_range};
+use detcd_env::read_in_pool;
 use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_proto::mvccpb::Event;
 use detcd_proto::mvccpb::event::EventType;
 use prost::Message;
 use std::env;
 use std::ffi::OsString;
+use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::process::Stdio;
-use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::mpsc;
+
+/// The size limit of a command in interactive mode.
+const LINE_BYTES_MAX: u64 = 1 << 20;
 
 /// Watch a key or a range of keys for changes.
 #[derive(Parser)]
@@ -134,14 +139,13 @@ fn variable(name: &str) -> Option<Bytes> {
 /// Reads commands from stdin, and starts a task for each `watch`. Fails if one of them does.
 async fn interactive(options: &Options, key: Option<&Bytes>, end: Option<&Bytes>) -> Result<()> {
     let client = options.connect().await?;
-    let mut lines = BufReader::new(tokio::io::stdin()).split(b'\n');
     let mut progress_requests = Vec::new();
     let (failure_sender, mut failures) = mpsc::channel(1);
     loop {
         let line = tokio::select! {
             biased;
             Some(failure) = failures.recv() => return Err(failure),
-            line = lines.next_segment() => line?,
+            line = next_line() => line?,
         };
         let Some(line) = line else {
             return Err(Failure::new(BAD_INPUT, "error reading watch request line: EOF"));
@@ -173,6 +177,13 @@ async fn interactive(options: &Options, key: Option<&Bytes>, end: Option<&Bytes>
             _ => eprintln!("Invalid command {line} (only support watch)"),
         }
     }
+}
+
+/// The next line of stdin, without its newline. A last line without a newline may be truncated, so
+/// as in etcdctl, it counts as the end of the input.
+async fn next_line() -> io::Result<Option<Vec<u8>>> {
+    let mut line = read_in_pool(|| Stdin::text()?.lines(LINE_BYTES_MAX).read()).await?;
+    Ok((line.pop() == Some(b'\n')).then_some(line))
 }
 
 /// Prints the events of a watch and runs `program` for each, until the server cancels the watch.

@@ -57,6 +57,9 @@ pub(crate) enum BadArgument {
     IncompleteKeyPair,
     NoTerminalForLogin,
     NoTerminalForNewPassword,
+    IncompleteTxn,
+    EmptyPassword,
+    PasswordWithWhitespace,
 }
 
 impl Cause {
@@ -140,6 +143,15 @@ impl BadArgument {
                 "Specify a PEM certificate with --cert and its private key with --key."
             }
             BadArgument::IncompleteKeyPair => "Use --cert and --key together.",
+            BadArgument::IncompleteTxn => {
+                "End each line with LF or CRLF, and each of the three sections with an empty line."
+            }
+            BadArgument::EmptyPassword => {
+                "Specify a password. For certificate authentication, use `user add --no-password`."
+            }
+            BadArgument::PasswordWithWhitespace => {
+                "Omit --interactive=false, and enter or pipe the password twice."
+            }
             BadArgument::NoTerminalForLogin => "Without a terminal, set ETCDCTL_PASSWORD.",
             BadArgument::NoTerminalForNewPassword => {
                 "Without a terminal, pipe the password to stdin and add --interactive=false."
