@@ -64,6 +64,26 @@ impl KeyQueue {
         Ok(if held.is_some() && session.confirm().await { held } else { None })
     }
 
+    /// Completes when the key in `held`, from [`KeyQueue::acquire`], is deleted. This reveals a
+    /// revoked lease immediately, whereas the session learns of it only at its next renewal.
+    ///
+    /// # Errors
+    /// Returns `Error::Status` or `Error::Login` if a member rejects a request.
+    pub async fn deleted(mut client: Client, held: &RangeResponse) -> Result<()> {
+        let own = &held.kvs[0];
+        let mut revision = held.header.unwrap_or_default().revision;
+        loop {
+            wait_for_change(&mut client, (own.key.clone(), Bytes::new()), revision).await?;
+
+            let read = RangeRequest { key: own.key.clone(), ..RangeRequest::default() };
+            let found = client.call_persistently(read).await?;
+            if found.kvs.first().is_none_or(|kv| kv.create_revision != own.create_revision) {
+                return Ok(());
+            }
+            revision = found.header.unwrap_or_default().revision;
+        }
+    }
+
     /// Leaves the queue by revoking the lease. Returns whether the session's key existed until this
     /// call. If it did, a lock that the session acquired was held without interruption.
     ///

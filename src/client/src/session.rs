@@ -121,6 +121,12 @@ impl Session {
         while self.next_renewal().await.is_some() {}
     }
 
+    /// Whether a member has reported that the lease expired or was revoked. A session that is lost
+    /// without such a report has timed out, and its lease may still exist.
+    pub fn is_gone(&self) -> bool {
+        self.state.borrow().is_gone()
+    }
+
     /// How long the owner of a lost session may take to stop before the lease can expire: half of
     /// the margin after the deadline. `None` if the lease is already gone.
     pub fn time_to_stop(&self) -> Option<Duration> {

@@ -81,7 +81,7 @@ fn partitioned_holders_exit_within_one_ttl() {
 
     proxy.cut();
     sleep(TTL + SLACK);
-    assert_eq!(exit_code(&mut keep_alive, Duration::ZERO), Some(0));
+    assert_eq!(exit_code(&mut keep_alive, Duration::ZERO), Some(2));
     assert_eq!(exit_code(&mut lock, Duration::ZERO), Some(1));
     assert_eq!(exit_code(&mut blocked_lock, Duration::ZERO), Some(1));
 }
@@ -109,7 +109,7 @@ fn blocked_output_does_not_delay_the_exit_after_a_lost_lease() {
     eventually(TIMEOUT, "lock exits in time", || exits_in_time("lock --ttl=3 a", 1));
     eventually(TIMEOUT, "keep-alive exits in time", || {
         let granted = ctl(&url, "lease grant 3");
-        exits_in_time(&format!("lease keep-alive {}", granted.split(' ').nth(1).unwrap()), 0)
+        exits_in_time(&format!("lease keep-alive {}", granted.split(' ').nth(1).unwrap()), 2)
     });
 }
 

@@ -22,6 +22,7 @@ mod output;
 mod partial_file;
 mod password;
 mod probe;
+mod process_tree;
 mod timeline;
 mod top;
 

@@ -3,6 +3,7 @@
 use crate::detcdctl::args::{exactly, parse_decimal, parse_lease_id};
 use crate::detcdctl::failure::cause::BadArgument;
 use crate::detcdctl::failure::{BAD_CONNECTION, ERROR, Failure, Result};
+use crate::detcdctl::hint;
 use crate::detcdctl::options::{NEVER, Options};
 use crate::detcdctl::output::background::{
     BackgroundWriter, FLUSH_TIMEOUT, flush_timeout_after_loss,
@@ -248,28 +249,33 @@ async fn keep_alive(words: Vec<String>, once: bool, options: &Options) -> Result
     let first_timeout = first_renewal_timeout(options.client.dial_timeout);
     let config = Config { command_timeout: first_timeout, ..options.session_config(&stderr) };
     let mut flush_timeout = FLUSH_TIMEOUT;
-    match Client::connect(config).await {
+    let is_gone = match Client::connect(config).await {
         Ok(client) => {
             let mut session = Session::resume(client, id, first_timeout);
-            let mut has_renewed = false;
             while let Some(response) = session.next_renewal().await {
                 stdout.write(render_renewal(output, &response));
-                has_renewed = true;
-            }
-            if has_renewed {
                 flush_timeout = flush_timeout_after_loss(&session);
             }
+            session.is_gone()
         }
-        // As in etcdctl, a lease that cannot be renewed in time counts as expired.
-        Err(Error::Timeout) => {}
+        Err(Error::Timeout) => false,
         Err(error) => return Err(error.into()),
+    };
+
+    // Only a member can tell that the lease has expired. After a timeout, it may still exist.
+    let lease = format!("lease {:016x}", LeaseId(id));
+    if is_gone {
+        flush_timeout = FLUSH_TIMEOUT;
+        if output.format == Format::Simple {
+            stdout.write(format!("{lease} expired or revoked.\n"));
+        }
+    } else {
+        let failure = Failure::of(format!("{lease} was not renewed in time, and may expire"));
+        stderr.write(hint::describe(&failure) + "\n");
     }
 
-    if output.format == Format::Simple {
-        stdout.write(format!("lease {:016x} expired or revoked.\n", LeaseId(id)));
-    }
     join(stdout.flush(flush_timeout), stderr.flush(flush_timeout)).await;
-    Ok(())
+    if is_gone { Ok(()) } else { Err(Failure::new(BAD_CONNECTION, "").explained()) }
 }
 
 /// How long to wait for the first renewal, before which the TTL is unknown. The rule is that of

@@ -10,6 +10,7 @@ use crate::detcdctl::output::Output;
 use crate::detcdctl::output::background::{
     BackgroundWriter, FLUSH_TIMEOUT, flush_timeout_after_loss,
 };
+use crate::detcdctl::process_tree;
 use crate::help::{examples, positionals};
 use bytes::Bytes;
 use clap::Args;
@@ -19,9 +20,9 @@ use std::ffi::OsStr;
 use std::future::pending;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
-use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
+use tokio::process::{Child, Command};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::sleep;
 
@@ -30,6 +31,8 @@ use tokio::time::sleep;
 const DEFAULT_TTL: i64 = 60;
 /// The exit code of `lock` if its child is killed by a signal, as in etcdctl.
 const PROGRAM_KILLED: u8 = 255;
+/// The error message for a lock that was lost.
+const LOCK_EXPIRED: &str = "session expired";
 
 /// Hold a lock until interrupted, or while a command runs.
 #[derive(Args)]
@@ -47,6 +50,9 @@ pub(crate) struct Lock {
     /// Session TTL, which is how long the lock remains held if this process dies.
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     ttl: i64,
+    /// Let the command finish if the lock is lost, as etcdctl does, instead of terminating it.
+    #[arg(long)]
+    keep_running: bool,
 }
 
 /// Campaign in or observe a leader election.
@@ -121,14 +127,14 @@ impl Contender {
         held.ok_or_else(|| session_expired(expired))
     }
 
-    /// Prints the key in `held`, and holds it until SIGINT or SIGTERM. If the session is lost,
+    /// Prints the key in `held`, and holds it until SIGINT or SIGTERM. If the lock is lost,
     /// fails with the message `expired`, without any cleanup that would delay the exit.
     async fn hold(mut self, held: &RangeResponse, output: Output, expired: &str) -> Result<()> {
         let stdout = BackgroundWriter::stdout();
         stdout.write(render_range(output, held, false));
 
-        let is_lost = self.signals.unless_stopped(self.session.lost()).await.is_some();
-        if is_lost {
+        let lost = lost(&mut self.session, &self.client, held);
+        if self.signals.unless_stopped(lost).await.is_some() {
             report_within(&session_expired(expired), flush_timeout_after_loss(&self.session));
             return Err(Failure::of("").explained());
         }
@@ -136,18 +142,35 @@ impl Contender {
         self.release(Ok(()), expired).await
     }
 
-    /// Runs `program` to completion. As in etcdctl, it keeps running if the lock is lost, since
-    /// killing it midway could be worse.
-    async fn supervise(&mut self, program: &[Bytes], held: &RangeResponse) -> Result<()> {
-        let mut running = pin!(run(program, held));
-        tokio::select! {
+    /// Runs `program`, and releases the lock. If the lock is lost first, terminates the program,
+    /// or with `keep_running` only warns.
+    async fn supervise(
+        mut self,
+        program: &[Bytes],
+        held: &RangeResponse,
+        keep_running: bool,
+    ) -> Result<()> {
+        let mut child = match spawn(program, held) {
+            Ok(child) => child,
+            Err(failure) => return self.release(Err(failure), LOCK_EXPIRED).await,
+        };
+        let is_lost = tokio::select! {
             biased;
-            outcome = &mut running => return outcome,
-            () = self.session.lost() => {}
+            _ = child.wait() => false,
+            () = lost(&mut self.session, &self.client, held) => true,
+        };
+
+        if is_lost && keep_running {
+            self.stderr.write("Warning: the lock may be lost, but the command keeps running\n");
+        } else if is_lost {
+            self.stderr.write("Warning: the lock may be lost, so the command is terminated\n");
+            process_tree::terminate(&mut child).await;
+            self.stderr.flush(FLUSH_TIMEOUT).await;
+            return Err(session_expired(LOCK_EXPIRED));
         }
 
-        self.stderr.write("Warning: the lease was not renewed in time, so the lock may be lost\n");
-        running.await
+        let outcome = child.wait().await.map_err(Failure::from).and_then(propagate_exit);
+        self.release(outcome, LOCK_EXPIRED).await
     }
 
     /// Revokes the lease, so that the next holder need not wait for it to expire. Returns `outcome`
@@ -172,6 +195,17 @@ impl Contender {
     }
 }
 
+/// Completes when another client may hold the lock: the session is lost, or the key in `held` is
+/// deleted.
+async fn lost(session: &mut Session, client: &Client, held: &RangeResponse) {
+    tokio::select! {
+        biased;
+        () = session.lost() => {}
+        // A rejected watch says nothing about the lock.
+        Ok(()) = KeyQueue::deleted(client.clone(), held) => {}
+    }
+}
+
 fn session_expired(text: &str) -> Failure {
     Failure::of(text).because(Cause::Server(WireError::SessionExpired))
 }
@@ -182,8 +216,6 @@ fn canceled() -> Failure {
 }
 
 pub(crate) async fn lock(args: Lock, options: &Options) -> Result<()> {
-    const EXPIRED: &str = "session expired";
-
     let Some((name, program)) = args.words.split_first() else {
         let text = "lock takes a lock name argument and an optional command to execute";
         return Err(Failure::usage(text));
@@ -192,30 +224,30 @@ pub(crate) async fn lock(args: Lock, options: &Options) -> Result<()> {
     let ttl = if args.ttl > 0 { args.ttl } else { DEFAULT_TTL };
 
     let mut contender = Contender::start(options, name, ttl).await?;
-    let outcome = match contender.acquire(Bytes::new(), "mutex: session is expired").await {
-        Ok(held) if program.is_empty() => {
-            return contender.hold(&held, options.output, EXPIRED).await;
-        }
-        Ok(held) => contender.supervise(program, &held).await,
-        Err(failure) => Err(failure),
-    };
-    contender.release(outcome, EXPIRED).await
+    match contender.acquire(Bytes::new(), "mutex: session is expired").await {
+        Ok(held) if program.is_empty() => contender.hold(&held, options.output, LOCK_EXPIRED).await,
+        Ok(held) => contender.supervise(program, &held, args.keep_running).await,
+        Err(failure) => contender.release(Err(failure), LOCK_EXPIRED).await,
+    }
 }
 
-/// Runs a program with the lock key from `held` in its environment, and propagates its exit code.
-/// As in etcdctl, the program gets no input, which may belong to a loop in the calling script.
-async fn run(program: &[Bytes], held: &RangeResponse) -> Result<()> {
+/// Starts a program with the lock key from `held` in its environment. As in etcdctl, the program
+/// gets no input, which may belong to a loop in the calling script.
+fn spawn(program: &[Bytes], held: &RangeResponse) -> Result<Child> {
     let revision = held.header.unwrap_or_default().revision;
-    let status = tokio::process::Command::new(OsStr::from_bytes(&program[0]))
+    let spawned = Command::new(OsStr::from_bytes(&program[0]))
         .args(program[1..].iter().map(|word| OsStr::from_bytes(word)))
         .env("ETCD_LOCK_KEY", OsStr::from_bytes(&held.kvs[0].key))
         .env("ETCD_LOCK_REV", revision.to_string())
         .stdin(Stdio::null())
-        .status()
-        .await;
-    let status = status.map_err(|error| {
+        .spawn();
+    spawned.map_err(|error| {
         Failure::of(format!("{}: {error}", lossy(&program[0]))).because(Cause::Program)
-    })?;
+    })
+}
+
+/// Fails with the program's exit code, unless that is 0.
+fn propagate_exit(status: ExitStatus) -> Result<()> {
     if status.success() {
         return Ok(());
     }

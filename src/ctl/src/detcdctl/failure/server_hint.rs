@@ -134,7 +134,8 @@ pub(crate) fn for_error(error: &WireError) -> Option<&'static str> {
             HINTS.iter().find(|(known, _)| known == error).map(|(_, hint)| *hint)
         }
         WireError::SessionExpired => Some(
-            "The session's lease expired or was revoked. Run `detcdctl doctor`, then try again.",
+            "The session's lease expired, was revoked or was not renewed in time, or its key was \
+             deleted. Run `detcdctl doctor`, then try again.",
         ),
         WireError::OverSendLimit => Some("Send a smaller request, or raise --max-request-bytes."),
         WireError::OverReceiveLimit => Some("Paginate with --limit, or raise --max-recv-bytes."),
