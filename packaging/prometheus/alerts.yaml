@@ -209,7 +209,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot reload --{{ $labels.file }} and is still using the previous contents. Check its log, and fix the file before restarting."
+          summary: "{{ $labels.instance }} cannot reload --{{ $labels.file }}. It still uses the previous contents, except that an unusable client CRL makes it reject new clients. Check its log, and fix the file before restarting."
           runbook: docs/reference/tls.md
       - alert: etcdHighNumberOfOpenFiles
         expr: |

@@ -8,11 +8,13 @@ use aws_lc_rs::signature::{
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use detcd_config::auth_token;
-use detcd_net::tls::private_key;
+use detcd_net::tls::{pem, private_key};
 use detcd_state::auth::{Fingerprint, Signer, User};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
+use std::fs::File;
+use std::io::{self, Read};
 use std::str::FromStr;
 use std::time::Duration;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
@@ -22,6 +24,9 @@ const ES512: &str = "ES512";
 
 /// The minimum HMAC key size (RFC 7518, section 3.2).
 const SECRET_BYTES_MIN: usize = 32;
+
+/// The size limit of the file with an HMAC key.
+const SECRET_BYTES_MAX: u64 = 1 << 20;
 
 /// A token's claims, with the same names as in etcd.
 #[derive(Default, Serialize, Deserialize)]
@@ -73,13 +78,16 @@ impl Jwt {
     /// # Errors
     /// Returns [`KeyError::Read`] if a file cannot be read, or any error from [`Jwt::new`].
     pub fn open(settings: &auth_token::Jwt) -> Result<(Jwt, Option<String>), KeyError> {
-        let public = settings.public_key.as_deref().map(read_file).transpose()?;
-        let private = settings.private_key.as_deref().map(read_file).transpose()?;
         let method = &settings.sign_method;
+        let is_hmac = method.starts_with("HS");
+        let public =
+            settings.public_key.as_deref().map(|path| read_key(path, false)).transpose()?;
+        let private = settings.private_key.as_deref().map(|path| read_key(path, is_hmac));
+        let private = private.transpose()?;
         let jwt = Jwt::new(method, public.as_deref(), private.as_deref(), settings.ttl)?;
 
         let bytes = private.map_or(0, |key| key.trim_ascii().len());
-        if method.starts_with("HS") && bytes < SECRET_BYTES_MIN {
+        if is_hmac && bytes < SECRET_BYTES_MIN {
             let warning = format!(
                 "--auth-token: priv-key has only {bytes} bytes, and anyone who guesses it can act \
                  as root: use at least {SECRET_BYTES_MIN} random bytes"
@@ -130,8 +138,29 @@ impl Jwt {
     }
 }
 
-fn read_file(path: &str) -> Result<Vec<u8>, KeyError> {
-    std::fs::read(path).map_err(|error| KeyError::Read { path: path.to_string(), error })
+fn read_key(path: &str, is_secret: bool) -> Result<Vec<u8>, KeyError> {
+    let contents = if is_secret { read_secret(path) } else { pem::read_file(path) };
+    contents.map_err(|error| KeyError::Read { path: path.to_string(), error })
+}
+
+/// Reads an HMAC secret. It is not text: random bytes may start like a byte order mark, and every
+/// byte must be kept for other holders of the file to produce the same signatures.
+fn read_secret(path: &str) -> io::Result<Vec<u8>> {
+    let mut secret = Vec::new();
+    File::open(path)?.take(SECRET_BYTES_MAX + 1).read_to_end(&mut secret)?;
+
+    if secret.len() as u64 > SECRET_BYTES_MAX {
+        let message = format!("the secret exceeds the limit of {SECRET_BYTES_MAX} bytes");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+    }
+    Ok(secret)
+}
+
+/// Extracts the only public key or certificate, because `jsonwebtoken` reads just the first block.
+fn public_block(file: &[u8]) -> Result<Vec<u8>, KeyError> {
+    let block = pem::only_key(file, &["PUBLIC KEY", "CERTIFICATE"]).map_err(invalid_public_key)?;
+    let block = block.ok_or_else(|| invalid_public_key("no public key found in PEM format"))?;
+    Ok(block.to_pem(block.label))
 }
 
 /// Parses the PEM keys for ES512. At least one must be given.
@@ -147,7 +176,7 @@ fn es512_keys(public: Option<&[u8]>, private: Option<&[u8]>) -> Result<Keys, Key
     let encoded = match (public, &private) {
         (Some(pem), _) => {
             // This parser accepts any curve, and also certificates.
-            let key = DecodingKey::from_ec_pem(pem).map_err(invalid_public_key)?;
+            let key = DecodingKey::from_ec_pem(&public_block(pem)?).map_err(invalid_public_key)?;
             key.try_get_as_bytes().map_err(invalid_public_key)?.to_vec()
         }
         (None, Some(private)) => private.public_key().as_ref().to_vec(),
@@ -190,7 +219,8 @@ fn asymmetric_keys(
     Ok(Keys::Library { algorithm, private, public })
 }
 
-fn public_key(algorithm: Algorithm, pem: &[u8]) -> Result<DecodingKey, KeyError> {
+fn public_key(algorithm: Algorithm, file: &[u8]) -> Result<DecodingKey, KeyError> {
+    let pem = &public_block(file)?;
     let key = match algorithm {
         Algorithm::ES256 | Algorithm::ES384 => DecodingKey::from_ec_pem(pem),
         Algorithm::EdDSA => DecodingKey::from_ed_pem(pem),

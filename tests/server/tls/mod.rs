@@ -14,5 +14,6 @@ mod members;
 mod mutator;
 mod own_chain;
 mod peer_port;
+mod pem_files;
 mod reload;
 mod users;

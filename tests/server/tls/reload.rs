@@ -1,13 +1,13 @@
 //! TLS files are reloaded while a member runs. An unusable one is reported until it is corrected.
 
-use crate::tls::ca::{Ca, Client, Pair};
+use crate::tls::ca::{Ca, Client, Pair, TIMEOUT};
 use crate::tls::files::{Files, replace};
-use crate::tls::members::{address_of, start_with_client_tls};
+use crate::tls::members::{address_of, start, start_with_client_tls};
 use anyhow::ensure;
 use detcd_net::tls::certificate;
 use harness::http::Request;
 use harness::metrics::MetricsPage;
-use harness::{Run, Wait, detcdctl, retry};
+use harness::{Run, Wait, detcdctl, eventually_async, retry};
 use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
@@ -135,9 +135,13 @@ async fn doctor_names_each_unusable_file_until_it_is_corrected() {
     let bob = files.client_with_serial(4, "bob");
 
     files.write("crl", files.ca.revoke(&[3]));
-    let flags = [files.client_port_flags(), vec![files.flag("client-crl-file", "crl")]].concat();
-    let cluster = start_with_client_tls(1, &flags);
+    let mut flags = [files.client_port_flags(), files.peer_port_flags()].concat();
+    files.write("peer-ca.crt", files.ca.pem());
+    flags.push(files.flag("peer-trusted-ca-file", "peer-ca.crt"));
+    flags.push(files.flag("peer-crl-file", "crl"));
+    let cluster = start(1, &flags, harness::Member::use_tls);
     let url = &cluster.members[0].client_url;
+    let peer_port = address_of(&cluster.members[0].peer_url);
     wait_for_findings(&files, url, &[]);
 
     // A truncated list, the key of another certificate, and a missing file.
@@ -146,15 +150,52 @@ async fn doctor_names_each_unusable_file_until_it_is_corrected() {
     replace(&files.path("crl"), &new_list[..new_list.len() / 2]);
     replace(&files.path("server.key"), renewed.key.as_bytes());
     fs::remove_file(files.path("ca.crt")).unwrap();
-    wait_for_findings(&files, url, &["--client-crl-file", "--cert-file", "--trusted-ca-file"]);
-    assert!(!alice.is_served(&address_of(url)).await, "previous CRL should still apply");
-    assert!(bob.is_served(&address_of(url)).await);
+    wait_for_findings(&files, url, &["--peer-crl-file", "--cert-file", "--trusted-ca-file"]);
+    assert!(!alice.is_served(&peer_port).await, "previous CRL should still apply");
+    assert!(bob.is_served(&peer_port).await);
 
     replace(&files.path("crl"), &new_list);
     replace(&files.path("server.crt"), renewed.cert.as_bytes());
     replace(&files.path("ca.crt"), files.ca.pem().as_bytes());
     wait_for_findings(&files, url, &[]);
-    assert!(!bob.is_served(&address_of(url)).await, "new CRL should apply");
+    assert!(!bob.is_served(&peer_port).await, "new CRL should apply");
+}
+
+/// The peer and metrics ports keep the last list, so that the quorum, liveness probes and alerts
+/// keep working.
+#[tokio::test]
+async fn truncated_crl_closes_only_the_client_port_until_it_is_valid() {
+    let files = Files::new();
+    let alice = files.client_with_serial(3, "alice");
+    let bob = files.client_with_serial(4, "bob");
+    let list = files.ca.revoke(&[3]);
+    files.write("crl", &list);
+
+    let metrics_port = format!("127.0.0.1:{}", harness::free_ports(1).unwrap()[0]);
+    let mut flags = [files.client_port_flags(), files.peer_port_flags()].concat();
+    flags.extend([files.flag("client-crl-file", "crl"), files.flag("peer-crl-file", "crl")]);
+    flags.push(format!("--listen-metrics-urls=https://{metrics_port}"));
+    let cluster = start(1, &flags, harness::Member::use_tls);
+    let client_port = address_of(&cluster.members[0].client_url);
+    let peer_port = address_of(&cluster.members[0].peer_url);
+
+    files.write("crl", &list[..list.len() / 2]);
+    assert!(bob.is_served(&client_port).await, "the grace period should cover a rewrite");
+    assert!(!alice.is_served(&client_port).await);
+
+    // Further invalid contents do not extend the grace period.
+    eventually_async(TIMEOUT, "the client port rejects everyone", async || {
+        files.write("crl", "");
+        !bob.is_served(&client_port).await
+    })
+    .await;
+    cluster.wait_for_log(0, "--client-crl-file is not usable", TIMEOUT).await;
+    for port in [&peer_port, &metrics_port] {
+        assert!(bob.is_served(port).await && !alice.is_served(port).await, "{port}");
+    }
+
+    files.write("crl", &list);
+    assert!(bob.is_served(&client_port).await && !alice.is_served(&client_port).await);
 }
 
 #[test]

@@ -6,6 +6,7 @@
 use crate::listen::SubjectNames;
 use crate::tls::der::is_der;
 use crate::tls::error::ContentError;
+use crate::tls::pem;
 use crate::tls::validity::Validity;
 use crate::tls::x509::{self, Attribute, GeneralName, X509};
 use aws_lc_sys::{
@@ -15,11 +16,13 @@ use aws_lc_sys::{
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use tokio_rustls::rustls::pki_types::CertificateDer;
 
 /// The DER tag at the start of a CRL.
 const SEQUENCE: u8 = 0x30;
+
+/// How the labels end of the other PEM blocks that tools write to a certificate file.
+const ACCOMPANYING_LABELS: [&str; 3] = [" KEY", " PARAMETERS", " REQUEST"];
 
 /// What a certificate may be used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -204,10 +207,18 @@ pub(super) fn decode_string(attribute: &Attribute<'_>) -> Option<String> {
 /// Returns the certificates in a PEM file.
 ///
 /// # Errors
-/// Fails if the PEM is malformed or contains no certificates.
-pub fn read_all(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, ContentError> {
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let certificates = certificates.map_err(ContentError::Pem)?;
+/// Fails if the PEM is malformed, has no certificates, or has a block that would be lost, such as a
+/// CRL or a certificate in another format.
+pub fn read_all(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, ContentError> {
+    let mut certificates = Vec::new();
+    for block in pem::blocks(file)? {
+        if ["CERTIFICATE", "X509 CERTIFICATE"].contains(&block.label) {
+            certificates.push(block.der()?.into());
+        } else if !ACCOMPANYING_LABELS.iter().any(|ending| block.label.ends_with(ending)) {
+            return Err(block.misplaced().into());
+        }
+    }
+
     if certificates.is_empty() {
         return Err(ContentError::NoCertificate);
     }
@@ -228,13 +239,14 @@ pub fn revoked(file: &[u8]) -> Result<BTreeSet<Vec<u8>>, ContentError> {
         unread = rest.trim_ascii_start();
     }
 
-    for der in CertificateRevocationListDer::pem_slice_iter(unread) {
-        // The PEM parser skips whatever is between its sections, which must not be a DER list.
-        if str::from_utf8(unread).is_err() {
-            return Err(ContentError::RevocationList);
+    for block in pem::blocks(unread)? {
+        if block.label != "X509 CRL" {
+            return Err(block.misplaced().into());
         }
-        let der = der.map_err(ContentError::Pem)?;
-        let (serials, _) = x509::parse_crl(&der).ok_or(ContentError::RevocationList)?;
+        let der = block.der()?;
+        let Some((serials, [])) = x509::parse_crl(&der) else {
+            return Err(ContentError::RevocationList);
+        };
         lists.push(serials);
     }
 

@@ -14,6 +14,7 @@ use detcd_config::PortTls;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
@@ -26,6 +27,10 @@ use tokio_rustls::rustls::{
 /// The size limit for the CA names sent to clients, because Java rejects handshake messages over 32
 /// KiB. Above the limit no names are sent, and the client offers any certificate it has.
 const SUBJECTS_BYTES_MAX: usize = 16 * 1024;
+
+/// How long the last valid CRL stays in force on the client ports after its file is found to be
+/// unusable. This covers a file that is rewritten in place.
+const CRL_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The serial numbers of revoked certificates, big-endian.
 pub(crate) type Serials = BTreeSet<Vec<u8>>;
@@ -281,13 +286,19 @@ fn rejection(error: impl fmt::Display) -> Error {
 pub(crate) struct ClientChecks {
     checks: Arc<CertificatePolicy>,
     subjects: Vec<DistinguishedName>,
+    requires_usable_crl: bool,
     verified: Mutex<Option<Certificate>>,
 }
 
 impl ClientChecks {
-    pub(crate) fn new(checks: Arc<CertificatePolicy>) -> ClientChecks {
+    pub(crate) fn new(checks: Arc<CertificatePolicy>, requires_usable_crl: bool) -> ClientChecks {
         let subjects = checks.file().map(|file| file.current().subjects.clone());
-        ClientChecks { checks, subjects: subjects.unwrap_or_default(), verified: Mutex::default() }
+        ClientChecks {
+            checks,
+            subjects: subjects.unwrap_or_default(),
+            requires_usable_crl,
+            verified: Mutex::default(),
+        }
     }
 
     /// The client's certificate, once it has passed the checks. It identifies the client only after
@@ -309,6 +320,14 @@ impl ClientCertVerifier for ClientChecks {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        if self.requires_usable_crl
+            && let Some(crl) = self.checks.crl_file()
+            && crl.has_failed_for(CRL_GRACE_PERIOD)
+        {
+            let flag = crl.flag();
+            return Err(rejection(format!("{flag} is not usable, so all clients are rejected")));
+        }
+
         let Some(trusted) = self.checks.trusted()? else {
             return Err(CertificateError::UnknownIssuer.into());
         };

@@ -1,9 +1,10 @@
 //! Errors for TLS files and certificate chains. Each message includes its cause.
 
+use crate::tls::pem::PemError;
 use crate::tls::validity::DateError;
 use std::io;
 use std::path::PathBuf;
-use tokio_rustls::rustls::{self, pki_types::pem};
+use tokio_rustls::rustls;
 
 /// An error setting up TLS with the given settings.
 #[derive(Debug, thiserror::Error)]
@@ -69,8 +70,8 @@ fn join_paths(paths: &[PathBuf]) -> String {
 #[derive(Debug, thiserror::Error)]
 pub enum ContentError {
     /// A PEM section is malformed.
-    #[error("{0}")]
-    Pem(pem::Error),
+    #[error(transparent)]
+    Pem(#[from] PemError),
     /// A certificate is not valid X.509.
     #[error("not a valid DER-encoded X.509 certificate")]
     Certificate,

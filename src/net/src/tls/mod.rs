@@ -24,6 +24,7 @@ mod key_file;
 pub(crate) mod listener;
 pub mod monitor;
 mod own_chain;
+pub mod pem;
 pub(crate) mod ports;
 mod profile;
 pub mod provider;

@@ -9,6 +9,7 @@ use crate::tls::error::TlsError;
 use crate::tls::identity::Identity;
 use crate::tls::monitor::TlsFile;
 use crate::tls::own_chain::OwnChain;
+use crate::tls::pem;
 use crate::tls::self_signed::SelfSigned;
 use crate::tls::server::Server;
 use crate::tls::sockets::SocketOptions;
@@ -22,8 +23,10 @@ use std::time::Duration;
 
 /// The TLS state for all ports, and the peer dialer.
 pub struct Ports {
-    /// For the client and metrics ports. `None` if no certificate is configured.
+    /// For the client ports. `None` if no certificate is configured.
     pub clients: Option<Arc<Server>>,
+    /// For the metrics ports, which use the client ports' files.
+    pub probes: Option<Arc<Server>>,
     /// For the peer ports. `None` if no certificate is configured.
     pub members: Option<Arc<Server>>,
     /// Opens connections to other members.
@@ -58,9 +61,14 @@ impl Ports {
 
         let dialer = MemberDialer::new(tls, dialing, member_checks.clone(), clock)?;
         let window_bytes = member_window(config.memory_limit_bytes);
+
+        // An unusable CRL closes only the client ports. Closing the peer ports would cost the
+        // quorum, and closing the metrics ports would hide the alert and fail liveness probes.
+        let client_server = server(tls, &tls.clients, clients.clone(), &client_checks)?;
         Ok(Ports {
-            clients: server(tls, &tls.clients, clients, &client_checks)?,
-            members: server(tls, &tls.members, members, &member_checks)?,
+            clients: client_server.map(Server::requiring_usable_crl).map(Arc::new),
+            probes: server(tls, &tls.clients, clients, &client_checks)?.map(Arc::new),
+            members: server(tls, &tls.members, members, &member_checks)?.map(Arc::new),
             dialer: Arc::new(dialer.with_options(dialing_options(config), window_bytes)),
             files,
         })
@@ -154,8 +162,9 @@ pub fn shares_ca(tls: &Tls, now: Duration) -> Result<Option<bool>, TlsError> {
 }
 
 fn read_roots(path: &str) -> Result<Roots, TlsError> {
-    let pem = std::fs::read(path).map_err(|error| TlsError::ReadCa { path: path.into(), error })?;
-    let roots = certificate::read_all(&pem).and_then(Roots::new);
+    let file =
+        pem::read_file(path).map_err(|error| TlsError::ReadCa { path: path.into(), error })?;
+    let roots = certificate::read_all(&file).and_then(Roots::new);
     roots.map_err(|error| TlsError::CaContent { path: path.into(), error })
 }
 
@@ -164,9 +173,9 @@ fn server(
     port: &PortTls,
     identity: Option<Arc<Identity>>,
     checks: &Arc<CertificatePolicy>,
-) -> Result<Option<Arc<Server>>, TlsError> {
+) -> Result<Option<Server>, TlsError> {
     let Some(identity) = identity else { return Ok(None) };
-    Server::new(tls, port, identity, checks).map(Arc::new).map(Some)
+    Server::new(tls, port, identity, checks).map(Some)
 }
 
 /// Loads the certificate and key of a port, or generates them with auto-TLS. `None` if it has none.

@@ -1,12 +1,16 @@
 //! Values that are loaded from files and reloaded when the files change.
 
 use crate::tls::error::{ContentError, TlsError};
+use crate::tls::pem;
 use detcd_env::locks::{Mutex, MutexGuard};
+use detcd_env::{Clock, MonotonicTime, RealClock};
 use std::fmt;
 use std::fs;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Parses the value from its files' contents.
 type Parse<T> = dyn Fn(&[Vec<u8>]) -> Result<T, ContentError> + Send + Sync;
@@ -26,6 +30,7 @@ pub struct Reloadable<T> {
     last_stamps: Mutex<Vec<Option<FileStamp>>>,
     /// The most recently loaded value. This lock is never held during file I/O.
     current: Mutex<Current<T>>,
+    clock: RealClock,
 }
 
 struct Current<T> {
@@ -34,6 +39,8 @@ struct Current<T> {
     reloads: u64,
     /// Why the last reload failed, in which case `value` is from older files.
     error: Option<TlsError>,
+    /// When the current series of failed reloads began.
+    failed_at: Option<MonotonicTime>,
 }
 
 /// The metadata used to detect file changes. Times are (seconds, nanoseconds) pairs.
@@ -67,8 +74,15 @@ impl<T> Reloadable<T> {
     ) -> Result<Reloadable<T>, TlsError> {
         let last_stamps = Mutex::new(files.iter().map(stamp).collect());
         let value = Arc::new(read(flag, &files, &parse)?);
-        let current = Mutex::new(Current { value, reloads: 0, error: None });
-        Ok(Reloadable { flag, files, parse: Box::new(parse), last_stamps, current })
+        let current = Mutex::new(Current { value, reloads: 0, error: None, failed_at: None });
+        Ok(Reloadable {
+            flag,
+            files,
+            parse: Box::new(parse),
+            last_stamps,
+            current,
+            clock: RealClock::new(),
+        })
     }
 
     pub fn flag(&self) -> &'static str {
@@ -90,6 +104,11 @@ impl<T> Reloadable<T> {
         self.lock().error.is_some()
     }
 
+    /// Whether every reload has failed for at least `period`.
+    pub(crate) fn has_failed_for(&self, period: Duration) -> bool {
+        self.lock().failed_at.is_some_and(|failed_at| self.clock.now() - failed_at >= period)
+    }
+
     /// Reloads the files if they have changed or could not be read last time. Blocks on disk I/O.
     pub(crate) fn reload(&self) {
         // Serialize reloads, or one with older contents could finish last.
@@ -100,7 +119,11 @@ impl<T> Reloadable<T> {
 
         // Read errors can be transient, such as too many open files, so retry even if the files
         // have not changed.
-        if !has_changed && !matches!(self.lock().error, Some(TlsError::Read { .. })) {
+        let may_recover = matches!(
+            &self.lock().error,
+            Some(TlsError::Read { error, .. }) if error.kind() != ErrorKind::FileTooLarge
+        );
+        if !has_changed && !may_recover {
             return;
         }
 
@@ -108,17 +131,21 @@ impl<T> Reloadable<T> {
             Ok(value) => {
                 tracing::info!(files = self.flag, "reloaded a changed TLS file");
                 let reloads = self.reloads() + 1;
-                *self.lock() = Current { value: Arc::new(value), reloads, error: None };
+                *self.lock() =
+                    Current { value: Arc::new(value), reloads, error: None, failed_at: None };
             }
             Err(error) => {
                 if has_changed {
                     tracing::warn!(
                         %error,
-                        "changed TLS file is not usable; keeping its previous contents. Correct \
-                         the file before the next restart (docs/reference/tls.md)"
+                        "changed TLS file is not usable: correct it before the next restart. Its \
+                         previous contents stay in use, except that an unusable CRL closes the \
+                         client ports (docs/reference/tls.md)"
                     );
                 }
-                self.lock().error = Some(error);
+                let mut current = self.lock();
+                current.error = Some(error);
+                current.failed_at.get_or_insert(self.clock.now());
             }
         }
     }
@@ -131,8 +158,11 @@ impl<T> Reloadable<T> {
 fn read<T>(flag: &'static str, files: &[PathBuf], parse: &Parse<T>) -> Result<T, TlsError> {
     let mut contents = Vec::new();
     for path in files {
-        let bytes =
-            fs::read(path).map_err(|error| TlsError::Read { flag, path: path.clone(), error })?;
+        let bytes = pem::read_file(path).map_err(|error| TlsError::Read {
+            flag,
+            path: path.clone(),
+            error,
+        })?;
         contents.push(bytes);
     }
     parse(&contents).map_err(|error| TlsError::Content { flag, paths: files.to_vec(), error })

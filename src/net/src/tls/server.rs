@@ -40,6 +40,8 @@ pub struct Server {
     resolver: Resolver,
     /// Whether to attach the names in a client's certificate to its requests.
     attaches_client_names: bool,
+    /// Whether to reject all connections while the CRL file is unusable.
+    requires_usable_crl: bool,
 }
 
 impl Server {
@@ -65,7 +67,14 @@ impl Server {
             checks_address: port.checks_address && port.asks_for_certificates(),
             resolver: Resolver::default(),
             attaches_client_names: port.client_cert_auth,
+            requires_usable_crl: false,
         })
+    }
+
+    /// Makes the server reject new connections once the CRL file has been unusable for longer than
+    /// a grace period, instead of continuing with the last valid list.
+    pub(crate) fn requiring_usable_crl(self) -> Server {
+        Server { requires_usable_crl: true, ..self }
     }
 
     /// Builds the TLS configuration for one handshake.
@@ -103,7 +112,9 @@ impl Server {
     ) -> Result<(Stream, Option<SubjectNames>), Rejection> {
         self.reloader.reload().await;
 
-        let checks = self.checks.clone().map(ClientChecks::new).map(Arc::new);
+        let checks = self.checks.clone();
+        let checks =
+            checks.map(|policy| Arc::new(ClientChecks::new(policy, self.requires_usable_crl)));
         let acceptor = self.acceptor(checks.clone(), prefers_http2);
 
         // Boxing avoids copying several kilobytes of TLS state on each step.

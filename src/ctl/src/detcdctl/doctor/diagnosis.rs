@@ -420,7 +420,9 @@ fn check_tls_reloads(name: &str, metrics: &Metrics, report: &mut Report) {
             continue;
         }
 
-        let message = if flag.ends_with("crl-file") {
+        let message = if flag == "client-crl-file" {
+            format!("{name} can't reload --{flag}, so it rejects new TLS connections from clients.")
+        } else if flag.ends_with("crl-file") {
             format!("{name} can't reload --{flag}, so it still accepts newly revoked certificates.")
         } else if flag.ends_with("ca-file") {
             format!("{name} can't reload --{flag}, so it still trusts the previous CAs.")

@@ -6,6 +6,7 @@ use crate::detcdctl::options::Options;
 use crate::detcdctl::probe::Probe;
 use detcd_client::{Config, Connector};
 use detcd_net::tls::certificate::{Certificate, read_all};
+use detcd_net::tls::pem;
 use futures::future::join_all;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -103,11 +104,11 @@ async fn try_port(url: &str, options: &Options) -> PortState {
 /// proves nothing: the peer port might accept the same certificate with its full chain.
 fn sends_all_issuers(options: &Options) -> bool {
     // A file that can't be read counts as empty.
-    let chain_pem = std::fs::read(&options.client.cert).unwrap_or_default();
+    let chain_pem = pem::read_file(&options.client.cert).unwrap_or_default();
     let chain_der = read_all(&chain_pem).unwrap_or_default();
     let chain: Vec<_> = chain_der.iter().filter_map(|der| Certificate::parse(der).ok()).collect();
 
-    let ca_pem = std::fs::read(&options.client.cacert).unwrap_or_default();
+    let ca_pem = pem::read_file(&options.client.cacert).unwrap_or_default();
     let ca_der = read_all(&ca_pem).unwrap_or_default();
     let mut roots: Vec<_> = ca_der.iter().filter_map(|der| Certificate::parse(der).ok()).collect();
     roots.retain(|certificate| certificate.is_self_issued());
