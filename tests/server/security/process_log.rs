@@ -1,8 +1,8 @@
-//! The server log contains no secrets.
+//! The server log contains no secrets, and no control characters from clients.
 
 use crate::security::client::{Client, WAIT};
-use crate::security::members::binary;
-use harness::{Cluster, eventually_async};
+use crate::security::members::{binary, start};
+use harness::{Cluster, eventually_async, http};
 use serde_json::json;
 
 /// Starts a member through a shell script in which `"$@"` is the member's command line.
@@ -30,4 +30,38 @@ async fn only_the_name_of_an_unknown_variable_is_logged() {
 
     let log = cluster.log(0).unwrap();
     assert!(!log.contains("made-up"), "{log}");
+}
+
+/// JSON requires escaping only the first of these characters, but terminals interpret them all.
+#[tokio::test]
+async fn control_characters_in_names_are_escaped_in_logs_and_pages() {
+    let controls = ['\x1b', '\x7f', '\u{9b}', '\u{202e}'];
+    let name = format!("a{}z", String::from_iter(controls));
+
+    for format in ["--log-format=json", "--log-format=console"] {
+        let cluster = start(1, &[format, "--audit-log=/dev/stderr"]);
+        let root = Client::new(&cluster.endpoints()[0]).enable_auth().await;
+        let login = json!({"name": name, "password": "wrong"});
+        root.call("Authenticate", login).await.expect_err("the user should not exist");
+
+        // The name appears once in each log.
+        let mut log = String::new();
+        eventually_async(WAIT, "the login is logged and audited", async || {
+            log = cluster.log(0).unwrap();
+            log.matches(r#""a\u001b"#).count() == 2
+        })
+        .await;
+        assert!(!log.contains(controls), "{log:?}");
+    }
+
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
+    cluster.members[0].name = name.clone();
+    let cluster = cluster.start_all().unwrap();
+    let (clients, peers) = &cluster.addresses()[0];
+    for (url, path, pointer) in [(clients, "/status", "/name"), (peers, "/members", "/0/name")] {
+        let page = http::get_async(url, path).await.body;
+        assert!(!page.contains(controls), "{page:?}");
+        let page: serde_json::Value = serde_json::from_str(&page).unwrap();
+        assert_eq!(page.pointer(pointer), Some(&json!(name)));
+    }
 }

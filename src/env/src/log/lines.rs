@@ -1,6 +1,6 @@
 //! A bounded queue of log lines for one output.
 
-use super::{Output, StreamOutput};
+use super::{Output, StreamOutput, escape_controls};
 use futures::executor::block_on;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -206,7 +206,9 @@ pub fn print_last(text: &str, limit: Duration) {
 }
 
 fn print_line(text: &str) -> io::Result<()> {
-    block_on(StreamOutput::stderr().write(&format!("{text}\n")))
+    // The message may quote a file's contents or another member's name.
+    let lines: String = text.split('\n').map(|line| escape_controls(line) + "\n").collect();
+    block_on(StreamOutput::stderr().write(&lines))
 }
 
 fn is_disk_full(error: &io::Error) -> bool {

@@ -5,6 +5,7 @@ use crate::http::health::{self, Check, Pages};
 use crate::http::page_table::{self, Flight, Page};
 use crate::http::process;
 use detcd_env::flight::FlightReader;
+use detcd_env::log::escape_controls;
 use detcd_proto::ETCD_VERSION;
 use detcd_proto::etcdserverpb::AlarmType;
 use detcd_server::admission::Port;
@@ -144,14 +145,14 @@ pub(crate) fn serve_starting<B>(
 
     let path = format!("/{}", request.uri().path().trim_start_matches('/'));
     get(request, || match page_table::find(Port::Probes, &path) {
-        Some(Page::Status) => reply(StatusCode::OK, JSON, format!("{status}\n")),
+        Some(Page::Status) => reply(StatusCode::OK, JSON, json_line(&status)),
         Some(Page::Metrics) => {
             let text = format!("detcd_member_state{{state=\"{}\"}} 1\n", state.name());
             reply(StatusCode::OK, METRICS, text)
         }
         Some(Page::Health) => unhealthy(&reason),
         Some(Page::Probe("livez", _)) => reply(StatusCode::OK, TEXT, "ok\n".to_string()),
-        _ => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, reason + "\n"),
+        _ => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, escape_controls(&reason) + "\n"),
     })
 }
 
@@ -232,6 +233,11 @@ fn version(pages: &Pages) -> String {
     )
 }
 
+/// Formats JSON that contains names, which `curl` may print to a terminal.
+fn json_line(value: &serde_json::Value) -> String {
+    escape_controls(&value.to_string()) + "\n"
+}
+
 fn state_json(state: MemberState, name: &str) -> serde_json::Value {
     serde_json::json!({ "state": state.name(), "reason": state.reason(), "name": name })
 }
@@ -263,7 +269,7 @@ fn status(pages: &Pages) -> String {
         .iter()
         .filter(|&&id| id == pages.settings.member_id || pages.internals.peers.is_in_contact(id));
     status["connected_voters"] = connected.count().into();
-    format!("{status}\n")
+    json_line(&status)
 }
 
 /// Renders the peer port's `/members` endpoint in etcd's format.
@@ -280,7 +286,7 @@ fn members(pages: &Pages) -> String {
         }
         member_json
     });
-    format!("{}\n", members.collect::<serde_json::Value>())
+    json_line(&members.collect())
 }
 
 /// Renders `/debug/vars` with etcd's Raft status, omitting the Go runtime variables.
@@ -420,8 +426,7 @@ async fn health(pages: &Pages, query: &Query<'_>) -> Response<Body> {
 }
 
 fn unhealthy(reason: &str) -> Response<Body> {
-    let reason = reason.replace('\\', "\\\\").replace('"', "\\\"");
-    let text = format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n");
+    let text = json_line(&serde_json::json!({ "health": "false", "reason": reason }));
     reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text)
 }
 
