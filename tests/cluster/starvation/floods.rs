@@ -457,5 +457,10 @@ async fn rate_limited_user_gets_a_retry_hint_and_others_are_unaffected() {
     sleep(Duration::from_millis(hint.and_then(|ms| ms.parse().ok()).unwrap())).await;
     sleep(Duration::from_millis(200)).await;
     read(0).await.expect("retry after the backoff should succeed");
-    target.wait_for_metric("detcd_client_limited{action=\"rejected\",client=\"user:ann\"}").await;
+    let named = harness::http::Request::get(&target.url, "/metrics/clients");
+    let named = named.header("authorization", target.token.as_ref().unwrap());
+    harness::eventually(Duration::from_secs(30), "ann is reported", || {
+        let series = r#"detcd_client_limited{action="rejected",client="user:ann"} 1"#;
+        named.send().unwrap().body.contains(series)
+    });
 }

@@ -4,6 +4,7 @@
 
 mod audit;
 mod client;
+mod client_names;
 mod faulty_peer;
 mod members;
 mod passwords;

@@ -261,8 +261,12 @@ async fn http_endpoints_expose_no_keys_values_or_credentials() {
     let mut all = String::new();
     for path in page_paths(Port::Clients) {
         let response = http::get_async(url, &path.replace("*/*", "1/0")).await;
-        // As in etcd, the root path has no page of its own.
-        let expected_status = if path == "/" { 404 } else { 200 };
+        let expected_status = match path {
+            // As in etcd, the root path has no page of its own.
+            "/" => 404,
+            "/metrics/clients" => 401,
+            _ => 200,
+        };
         assert_eq!(response.status, expected_status, "{path}: {}", response.body);
 
         let page = response.body;

@@ -20,7 +20,7 @@ use detcd_proto::HttpService;
 use detcd_server::admission::{Admission, Kind, Permit, Port, WorkKind};
 use detcd_server::audit::{Audit, Origin};
 use detcd_server::metrics::Metrics;
-use detcd_server::{DataFileTable, Handle, Lifecycle, RequestPolicy, Settings, State};
+use detcd_server::{AuthService, DataFileTable, Handle, Lifecycle, RequestPolicy, Settings, State};
 use detcd_state::auth::CertificateName;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, ORIGIN};
 use hyper::{Request, Response, Version};
@@ -72,6 +72,7 @@ pub struct HttpListener {
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) files: Arc<DataFileTable>,
     admission: Arc<Admission>,
+    auth: Arc<AuthService>,
     pages: Pages,
     pub(crate) role: Role,
     pub(crate) options: Options,
@@ -134,6 +135,7 @@ impl HttpListener {
             state: handle.state.clone(),
             lifecycle: handle.lifecycle.clone(),
             admission: handle.admission.clone(),
+            auth: handle.auth.clone(),
             files,
             pages,
             role,
@@ -325,11 +327,15 @@ impl HttpListener {
             return plain::certificate_rejection();
         }
 
-        // No CORS headers are added here, so cross-origin scripts cannot read the recording.
-        if let Some(flight) = &self.options.flight
-            && let Some(Page::Flight(part)) = page_table::find(Port::Clients, request.uri().path())
-        {
-            return plain::serve_flight(flight, part, &request.map(drop)).await;
+        // No CORS headers are added here, so cross-origin scripts cannot read these pages.
+        match (page_table::find(Port::Clients, request.uri().path()), &self.options.flight) {
+            (Some(Page::Flight(part)), Some(flight)) => {
+                return plain::serve_flight(flight, part, &request.map(drop)).await;
+            }
+            (Some(Page::ClientMetrics), _) => {
+                return plain::serve_client_metrics(&self.pages, &self.auth, &request.map(drop));
+            }
+            _ => {}
         }
 
         // The gateway hands back any request it does not handle.

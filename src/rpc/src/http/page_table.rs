@@ -1,6 +1,6 @@
 //! The table of plain HTTP endpoints and the ports that serve them.
 //!
-//! All endpoints are unauthenticated, so a flood of requests must be cheap even if the responses
+//! Anyone can request these endpoints, so a flood of requests must be cheap even if the responses
 //! are never read. Large responses share their buffers. A test floods every endpoint.
 
 use crate::api::table::RPCS;
@@ -15,6 +15,8 @@ pub(crate) enum Page {
     Welcome,
     Version,
     Metrics,
+    /// The per-client metrics with names, which require authentication.
+    ClientMetrics,
     Status,
     Variables,
     Health,
@@ -44,6 +46,7 @@ const PAGES: &[(&str, &[Port], Page)] = &[
     ("/", CLIENTS_AND_PROBES, Page::Welcome),
     ("/version", &Port::ALL, Page::Version),
     ("/metrics", CLIENTS_AND_PROBES, Page::Metrics),
+    ("/metrics/clients", CLIENTS, Page::ClientMetrics),
     ("/status", CLIENTS_AND_PROBES, Page::Status),
     ("/debug/vars", CLIENTS_AND_PROBES, Page::Variables),
     ("/health", CLIENTS_AND_PROBES, Page::Health),

@@ -1,5 +1,6 @@
 //! Plain HTTP requests: health, status, metrics, version and the flight recording.
 
+use crate::api::metadata::Metadata;
 use crate::api::table::RPCS;
 use crate::http::health::{self, Check, Pages};
 use crate::http::page_table::{self, Flight, Page};
@@ -9,12 +10,14 @@ use detcd_env::log::escape_controls;
 use detcd_proto::ETCD_VERSION;
 use detcd_proto::etcdserverpb::AlarmType;
 use detcd_server::admission::Port;
-use detcd_server::{EmptyMember, MemberState, db_size, storage_version};
+use detcd_server::{AuthService, EmptyMember, MemberState, db_size, storage_version};
+use detcd_state::auth::Identity;
 use futures::stream;
 use http_body_util::{Full, StreamBody};
 use hyper::body::{Bytes, Frame};
 use hyper::header::{
-    ACCEPT, ALLOW, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS,
+    ACCEPT, ALLOW, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE,
+    X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::{Method, Request, Response, StatusCode};
 use std::convert::Infallible;
@@ -54,9 +57,8 @@ pub(crate) async fn respond(pages: &Pages, port: Port, request: &Request<()>) ->
         Page::Welcome if is_from_browser(request) => {
             get(request, || reply(StatusCode::OK, TEXT, WELCOME))
         }
-        // Flight recording requests get here only if there is no recording. Otherwise the listener
-        // serves them.
-        Page::Welcome | Page::Flight(_) => not_found(),
+        // The listener serves the client metrics, and the flight recording if there is one.
+        Page::Welcome | Page::ClientMetrics | Page::Flight(_) => not_found(),
         Page::Version => get(request, || reply(StatusCode::OK, JSON, version(pages))),
         Page::Metrics => {
             let text = metrics(pages).await;
@@ -77,6 +79,32 @@ pub(crate) async fn respond(pages: &Pages, port: Port, request: &Request<()>) ->
 
 fn is_from_browser<B>(request: &Request<B>) -> bool {
     request.headers().get(ACCEPT).is_some_and(|types| types.as_bytes().starts_with(b"text/html"))
+}
+
+/// Responds to `/metrics/clients`. It checks only the local state, so it works without a quorum.
+pub(crate) fn serve_client_metrics(
+    pages: &Pages,
+    auth: &AuthService,
+    request: &Request<()>,
+) -> Response<Body> {
+    let headers = request.headers().iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+    let identity = auth.identify(&Metadata::new(headers).credentials(request.extensions()));
+
+    // A member that has not joined its cluster cannot tell whether authentication is enabled. A
+    // certificate that names no user may belong to a proxy for anonymous clients.
+    let has_joined = pages.state.read_if_joined().is_some();
+    let is_allowed = has_joined
+        && match &identity {
+            Identity::User(user) => pages.state.read().auth.fingerprint_of(&user.name).is_some(),
+            Identity::Anonymous | Identity::Unchecked(_) => !auth.is_enabled(),
+            Identity::BadToken | Identity::Member(_) | Identity::Server => false,
+        };
+    if !is_allowed {
+        let mut response = reply(StatusCode::UNAUTHORIZED, TEXT, "authentication required\n");
+        response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        return response;
+    }
+    get(request, || reply(StatusCode::OK, METRICS, pages.admission.render_named_clients()))
 }
 
 /// Responds to `/flight`, `/flight/files` and `/flight/files/NUMBER/PIECE`.

@@ -11,6 +11,7 @@ mod budget;
 pub mod charges;
 mod client;
 mod fair_queue;
+mod labels;
 mod ledger;
 mod permit;
 #[cfg(test)]
@@ -28,9 +29,10 @@ use budget::{Action, Budget, Level};
 use client::Flow;
 use detcd_config::user_limits::{UserLimit, UserLimits};
 use detcd_env::locks::Mutex;
-use detcd_env::{Clock, MonotonicTime, RateLimiter};
+use detcd_env::{Clock, MonotonicTime, RateLimiter, Secrets};
 use detcd_proto::Shortfall;
 use fair_queue::FairQueue;
+use labels::Labels;
 use ledger::SlotId;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -55,6 +57,7 @@ pub struct Admission {
     users: UserLimits,
     state: Mutex<AdmissionState>,
     limit: MemoryLimit,
+    labels: Labels,
 }
 
 struct AdmissionState {
@@ -79,8 +82,20 @@ struct LimitCount {
     at: MonotonicTime,
 }
 
+/// The clients that appear in the metrics.
+struct TopClients {
+    bytes: Vec<(ClientId, u64)>,
+    requests: Vec<(ClientId, u64)>,
+    /// The recently limited clients, each with the label of the action.
+    limited: Vec<(ClientId, &'static str)>,
+}
+
 impl Admission {
-    pub(crate) fn new(limits: &Limits, clock: Arc<dyn Clock>) -> Arc<Admission> {
+    pub(crate) fn new(
+        limits: &Limits,
+        clock: Arc<dyn Clock>,
+        secrets: &dyn Secrets,
+    ) -> Arc<Admission> {
         let limit = limits.memory();
         // The largest request must fit, even when encoded as JSON.
         let unauthenticated_bytes_min = limits.max_request_bytes.saturating_mul(8);
@@ -91,7 +106,8 @@ impl Admission {
             busiest: Vec::new(),
             limited: Vec::new(),
         });
-        Arc::new(Admission { clock, users: limits.users.clone(), state, limit })
+        let labels = Labels::new(secrets);
+        Arc::new(Admission { clock, users: limits.users.clone(), state, limit, labels })
     }
 
     /// The total bytes held by clients.
@@ -141,10 +157,11 @@ impl Admission {
                 if action != Action::Delayed
                     && let Some(suppressed) = logged[action as usize].allows(now)
                 {
+                    let label = self.labels.of(&client);
                     let client = client.to_string();
                     let action = ACTIONS[action as usize];
                     let text = "client hit a resource limit; see docs/reference/limits.md";
-                    tracing::warn!(client, action, count, suppressed, "{text}");
+                    tracing::warn!(client, label, action, count, suppressed, "{text}");
                 }
             }
         }
@@ -157,10 +174,42 @@ impl Admission {
         metrics.client_requests.reset();
         metrics.client_limited.reset();
 
-        self.with_state(|state| {
+        let TopClients { bytes, requests, limited } = self.with_state(|state| {
             state.observe_totals(metrics);
-            state.observe_clients(metrics);
+            state.top_clients()
         });
+
+        // Anyone can read the metrics, so they must not contain names.
+        for (gauges, amounts) in
+            [(&metrics.client_bytes, bytes), (&metrics.client_requests, requests)]
+        {
+            for (client, amount) in amounts {
+                gauges.with_label_values(&[self.labels.of(&client)]).set(to_gauge(amount));
+            }
+        }
+        for (client, action) in limited {
+            metrics.client_limited.with_label_values(&[&self.labels.of(&client), action]).set(1);
+        }
+    }
+
+    /// Renders the per-client metrics in the Prometheus text format, with names instead of opaque
+    /// labels. Only authenticated clients may see them.
+    pub fn render_named_clients(&self) -> String {
+        let TopClients { bytes, requests, limited } = self.with_state(|state| state.top_clients());
+
+        let mut lines = Vec::new();
+        for (name, amounts) in [("detcd_client_bytes", bytes), ("detcd_client_requests", requests)]
+        {
+            for (client, amount) in amounts {
+                lines.push(format!("{name}{{client=\"{client}\"}} {amount}\n"));
+            }
+        }
+        for (client, action) in limited {
+            lines.push(format!(
+                "detcd_client_limited{{action=\"{action}\",client=\"{client}\"}} 1\n"
+            ));
+        }
+        lines.concat()
     }
 
     fn with_state<T>(&self, work: impl FnOnce(&mut AdmissionState) -> T) -> T {
@@ -268,21 +317,16 @@ impl AdmissionState {
         }
     }
 
-    /// Updates the per-client metrics.
-    fn observe_clients(&self, metrics: &Metrics) {
+    fn top_clients(&self) -> TopClients {
         let accounts = self.budget.ledger.accounts.iter();
         let held = accounts.map(|(flow, account)| (flow, account.held.bytes() as u64));
-        for (client, bytes) in largest(held) {
-            metrics.client_bytes.with_label_values(&[client.to_string()]).set(to_gauge(bytes));
-        }
-
-        for (client, calls) in &self.busiest {
-            metrics.client_requests.with_label_values(&[client.to_string()]).set(to_gauge(*calls));
-        }
-
-        for LimitCount { client, action, .. } in &self.limited {
-            let labels = [&client.to_string(), ACTIONS[*action as usize]];
-            metrics.client_limited.with_label_values(&labels).set(1);
+        let limited = self.limited.iter();
+        TopClients {
+            bytes: largest(held),
+            requests: self.busiest.clone(),
+            limited: limited
+                .map(|one| (one.client.clone(), ACTIONS[one.action as usize]))
+                .collect(),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Tests the admission rules without sockets.
 
 use super::*;
-use detcd_env::ManualClock;
+use detcd_env::{ManualClock, SeededSecrets};
 use detcd_proto::Error;
 use futures::FutureExt;
 use proptest::prelude::*;
@@ -13,7 +13,7 @@ const BUDGET: usize = 100 * MIB;
 fn admission(users: &str) -> Arc<Admission> {
     let users = UserLimits::parse(users).unwrap();
     let limits = Limits { users, ..Limits::default() };
-    let admission = Admission::new(&limits, Arc::new(ManualClock::new()));
+    let admission = Admission::new(&limits, Arc::new(ManualClock::new()), &SeededSecrets::new(1));
     admission.with_state(|state| state.budget.bytes = BUDGET);
     admission
 }
@@ -328,7 +328,8 @@ fn oldest_login_is_not_starved_while_others_are_canceled() {
 fn login_concurrency_scales_with_cores() {
     for (cores, expected) in [(1, 1), (2, 2), (4, 3), (16, 15)] {
         let limits = Limits { cores, ..Limits::default() };
-        let admission = Admission::new(&limits, Arc::new(ManualClock::new()));
+        let admission =
+            Admission::new(&limits, Arc::new(ManualClock::new()), &SeededSecrets::new(1));
         let caller = call(&user(&admission, "a"));
 
         let logins: Vec<QueueSlot> = (0..20).map(|_| caller.queue(WorkKind::Login, 1)).collect();

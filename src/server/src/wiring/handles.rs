@@ -92,7 +92,7 @@ impl Handles {
 
         let authenticator = Arc::new(config.authenticator(env.secrets.clone()));
         files.limit_cache(config.limits.memory().cache_bytes());
-        let admission = Admission::new(&config.limits, clock.clone());
+        let admission = Admission::new(&config.limits, clock.clone(), &*env.secrets);
         let hub = Hub::new(config.hub_options(env.seed), state.revision());
         let watchers = Arc::new(Watchers::new(hub, clock.clone()));
         let sweep_progress = SweepProgress::new(state.read().store.compact_revision());

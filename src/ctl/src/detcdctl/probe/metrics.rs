@@ -1,6 +1,6 @@
 //! The metrics of one member, from `/metrics` on its client port.
 
-use detcd_client::Connector;
+use detcd_client::{Client, Connector};
 
 /// Metric names and labels that changed after 0.7.0, as `(old, new)`. During a rolling upgrade,
 /// some members still report the old ones.
@@ -11,6 +11,12 @@ const RENAMED: [(&str, &str); 5] = [
     ("action=\"refused\"", "action=\"rejected\""),
     ("client=\"stranger:", "client=\"unauthenticated:"),
 ];
+
+/// The metrics that have a `client` label.
+const PER_CLIENT: [&str; 3] =
+    ["detcd_client_bytes{", "detcd_client_requests{", "detcd_client_limited{"];
+/// The read limit for `/metrics/clients`. Real responses are much shorter.
+const NAMED_BYTES_MAX: usize = 1 << 16;
 
 /// Metrics in the Prometheus text format.
 pub(crate) struct Metrics {
@@ -34,6 +40,26 @@ impl Metrics {
         let date = response.headers().get("date").and_then(|date| date.to_str().ok());
         let date = date.map(str::to_string);
         Ok(Metrics { date, ..Metrics::parse(&String::from_utf8_lossy(response.body())) })
+    }
+
+    /// Replaces the opaque client labels with names, if the member reveals them to `client`.
+    pub(crate) async fn name_clients(&mut self, client: &Client) {
+        let is_per_client = |line: &str| PER_CLIENT.iter().any(|name| line.starts_with(name));
+        if !self.text.lines().any(|line| is_per_client(line) && line.contains(":#")) {
+            return;
+        }
+
+        let request = client.request(());
+        let token = request.metadata().get("token").and_then(|token| token.to_str().ok());
+        let response =
+            client.connector().get_with_token("/metrics/clients", token, NAMED_BYTES_MAX);
+        if let Ok(response) = response.await
+            && response.status().is_success()
+        {
+            let named = String::from_utf8_lossy(response.body());
+            let others = self.text.lines().filter(|line| !is_per_client(line));
+            self.text = Vec::from_iter(others.chain(named.lines())).join("\n");
+        }
     }
 
     /// All values of a metric, each with its labels.

@@ -283,7 +283,12 @@ pub(crate) async fn probe_with_client(
     let version = async { timeout(limit, version(connector)).await.ok()? };
     let ((responses, page), metrics, version) = join3(status, metrics, version).await;
 
-    let (clock_ahead, metrics) = metrics.unzip();
+    let (clock_ahead, mut metrics) = metrics.unzip();
+    if let (Some(metrics), Some(client)) = (&mut metrics, client) {
+        // After a timeout, the clients are shown by their opaque labels.
+        timeout(limit, metrics.name_clients(client)).await.ok();
+    }
+
     Probe {
         address: connector.address().to_string(),
         member: None,
