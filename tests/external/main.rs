@@ -93,6 +93,7 @@ fn single_trials() -> Vec<Trial> {
         trial("fuzzed::stress", fuzzed::stress),
         trial("guide::detcdctl", manual::guide::with_detcdctl),
         trial("guide::etcdctl", manual::guide::with_etcdctl),
+        trial_without_tools("http2::gateway_origins", http2::gateway::origins),
         trial_without_tools("http2::gateway_streams", http2::gateway::streams),
         trial("http2::h2spec", http2::h2spec),
         trial("http2::java", http2::java),

@@ -1,6 +1,7 @@
 //! Tests plain HTTP and gRPC on the same port, using one in-process server and a real socket.
 
 use crate::fixture::Machine;
+use detcd_config::Origins;
 use detcd_config::url::Url;
 use detcd_env::ManualClock;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
@@ -230,7 +231,7 @@ async fn idle_connections_are_closed_with_their_listener() {
 async fn post(address: &str, path: &str, body: &str) -> (u16, Value) {
     let Response { status: code, head, body } = send_with_body(address, "POST", path, body).await;
     assert!(head.contains("content-type: application/json"), "{head}");
-    assert!(head.contains("access-control-allow-origin: *"), "{head}");
+    assert!(!head.contains("access-control-allow-origin"), "{head}");
     (code, serde_json::from_str(&body).unwrap())
 }
 
@@ -352,7 +353,7 @@ async fn idle_http1_connection_stays_open() {
 #[tokio::test]
 async fn host_whitelist_and_cors_apply_to_http1() {
     let origins = Url::parse_list("http://pages.example:8080").unwrap();
-    let policy = HostPolicy::new(&origins, &["known.example".to_string()]);
+    let policy = HostPolicy::new(&Origins::Listed(origins), &["known.example".to_string()]);
     let member = start_with(Options { policy, ..options() }).await;
     let send_request = async |method: &str, path: &str, host: &str, origin: &str| {
         let request = Request::new(method, &member.address, path).http_1_1();
@@ -370,7 +371,8 @@ async fn host_whitelist_and_cors_apply_to_http1() {
         assert!(known.head.contains("access-control-allow-origin: http://pages.example:8080"));
 
         let elsewhere = send_request(method, path, "known.example", "http://other.example").await;
-        assert!(elsewhere.status == 200 && !elsewhere.head.contains("access-control"));
+        assert_eq!(elsewhere.status, if method == "GET" { 200 } else { 403 });
+        assert!(!elsewhere.head.contains("access-control"));
     }
 
     member.stop();
@@ -536,7 +538,7 @@ async fn watch_counts_as_canceled_when_its_client_disconnects() {
 
 #[tokio::test]
 async fn host_whitelist_applies_to_http2_endpoints() {
-    let policy = HostPolicy::new(&[], &["good".to_string()]);
+    let policy = HostPolicy::new(&Origins::All, &["good".to_string()]);
     let member = start_with(Options { policy, ..options() }).await;
 
     for (host, begin) in [("good:1", "{\"etcdserver\""), ("evil:1", "This server does not")] {
@@ -551,7 +553,7 @@ async fn host_whitelist_applies_to_http2_endpoints() {
 
 #[tokio::test]
 async fn http2_authority_overrides_the_host_header() {
-    let policy = HostPolicy::new(&[], &["good".to_string()]);
+    let policy = HostPolicy::new(&Origins::All, &["good".to_string()]);
     let member = start_with(Options { policy, ..options() }).await;
 
     let head = [get_headers("/version"), authority("evil"), header("host", "good")].concat();

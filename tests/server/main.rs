@@ -1,5 +1,6 @@
 //! Fast integration tests of the server, which run in plain `cargo test`:
 //!
+//! - [`config_file`]: malformed, oversized and misspelled configuration files.
 //! - [`durability`]: the storage engine under crashes and corruption, and files of other releases.
 //! - [`end_to_end`]: every accepted request can be applied, also after each kind of recovery.
 //! - [`http`]: plain HTTP and gRPC on the same port.
@@ -12,6 +13,7 @@
 //!
 //! Run one topic with `cargo test --test server tls::`.
 
+mod config_file;
 mod durability;
 mod end_to_end;
 mod fixture;

@@ -463,8 +463,9 @@ flags! {
     @topic Access;
     pub(crate) cors: String = on(
         "cors",
-        "*",
-        "Origins allowed to make cross-origin (CORS) requests. * allows all.",
+        "",
+        "Origins whose web pages may use the JSON gateway (CORS), or * for all. By default, \
+         cross-origin requests are rejected.",
     );
     pub(crate) host_whitelist: Vec<String> = on(
         "host-whitelist",
@@ -713,6 +714,49 @@ pub struct ExplicitFlags {
     pub values: BTreeMap<&'static str, String>,
     /// Warnings about deprecated, ignored or unknown settings.
     pub warnings: Vec<Warning>,
+    /// The settings that were given but have no effect.
+    pub(crate) ignored: Vec<Mention>,
+}
+
+/// A setting that was given but has no effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Mention {
+    /// The key, flag or variable as it was written, for messages.
+    pub(crate) spelling: String,
+    /// The path of the enclosing keys, or empty if `name` alone determines the flag.
+    pub(crate) section: String,
+    pub(crate) name: String,
+    pub(crate) value: String,
+    pub(crate) reason: Reason,
+}
+
+/// Why a setting has no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Reason {
+    #[error("is not a known setting")]
+    Unrecognized,
+    #[error("is overridden by a duplicate key or section")]
+    Overridden,
+    #[error("is ignored because a configuration file is used")]
+    BesideFile,
+}
+
+impl Mention {
+    /// A flag on the command line of a member that uses a configuration file.
+    pub(crate) fn of_flag(name: &str, value: &str) -> Mention {
+        Mention {
+            spelling: format!("--{name}"),
+            section: String::new(),
+            name: name.to_string(),
+            value: value.to_string(),
+            reason: Reason::BesideFile,
+        }
+    }
+
+    /// An `ETCD_*` environment variable.
+    pub(crate) fn of_variable(variable: &str, value: &str, reason: Reason) -> Mention {
+        Mention { spelling: variable.to_string(), reason, ..Mention::of_flag(variable, value) }
+    }
 }
 
 /// A warning about a setting, which does not prevent startup.

@@ -13,6 +13,8 @@ pub mod flags;
 mod gates;
 pub mod go_syntax;
 pub mod log;
+mod origins;
+mod protections;
 mod raw;
 mod security_warnings;
 pub mod settings;
@@ -24,5 +26,6 @@ pub mod user_limits;
 mod value;
 pub mod yaml;
 
+pub use origins::Origins;
 pub use security_warnings::security_warnings;
 pub use tls::{PortTls, SUITES, Tls, Version};

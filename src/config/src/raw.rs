@@ -95,14 +95,6 @@ fn means_default(name: &str, text: &str) -> bool {
         || (is_zero && ZERO_IS_DEFAULT.contains(&name))
 }
 
-/// Parses the value of `flag` as a possibly empty list of URLs.
-pub(crate) fn urls(flag: &'static str, text: &str) -> Result<Vec<Url>, FlagError> {
-    if text.is_empty() {
-        return Ok(Vec::new());
-    }
-    Url::parse_list(text).map_err(|error| FlagError::Urls { flag, error })
-}
-
 /// Checks the syntax of one value, as etcd does while it parses its command line.
 pub(crate) fn check(flag: &Flag, value: &str) -> Result<(), ValueError> {
     match flag.name {

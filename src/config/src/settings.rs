@@ -4,9 +4,11 @@
 use crate::auth_token::{self, AuthToken, AuthTokenError};
 use crate::automation::AutomationError;
 use crate::duration;
-use crate::flags::{ExplicitFlags, Flags, Warning};
+use crate::flags::{ExplicitFlags, Flags, Mention, Reason, Warning};
 use crate::gates::{self, GateError};
 use crate::log::{Log, LogError};
+use crate::origins::Origins;
+use crate::protections;
 use crate::raw::{self, FlagError};
 use crate::sources::{self, Action};
 use crate::tls::{Tls, TlsError};
@@ -112,8 +114,7 @@ pub struct Config {
     /// The memory that the member may use. `None` means the limit of its cgroup or machine.
     pub memory_limit_bytes: Option<usize>,
     pub user_limits: UserLimits,
-    /// The allowed CORS origins. An empty list allows all.
-    pub cors: Vec<Url>,
+    pub cors: Origins,
     /// The host names that HTTP clients may use for this member; empty allows all.
     pub host_whitelist: Vec<String>,
     pub raft_read_timeout: Duration,
@@ -230,13 +231,10 @@ pub fn load(
         Some(path) => {
             let text = read_file(&path)
                 .map_err(|error| SettingError::Unreadable { path: path.clone(), error })?;
-            let has_flags = !given.values.is_empty();
+            let flags = std::mem::take(&mut given.values);
             given = parse_file(&text)
                 .map_err(|error| ConfigError::Invalid(format!("{path}: {error}")))?;
-            if has_flags {
-                let text = "using a configuration file: flags and environment are ignored";
-                given.warnings.push(Warning::NoEffect(text.to_string()));
-            }
+            ignore_other_sources(&mut given, &flags, variables);
         }
         None => {
             sources::add_environment(&mut given, variables)?;
@@ -246,7 +244,29 @@ pub fn load(
             }
         }
     }
-    Config::new(given).map(|config| Start::Run(Box::new(config)))
+
+    let ignored = std::mem::take(&mut given.ignored);
+    let config = Config::new(given)?;
+    protections::check(&config.flags, &config.tls, &ignored)
+        .map_err(|error| ConfigError::Invalid(error.to_string()))?;
+    Ok(Start::Run(Box::new(config)))
+}
+
+/// Records the flags and environment variables that a configuration file replaces.
+fn ignore_other_sources(
+    given: &mut ExplicitFlags,
+    flags: &BTreeMap<&'static str, String>,
+    variables: &[(String, String)],
+) {
+    if !flags.is_empty() {
+        let text = "using a configuration file: flags and environment are ignored";
+        given.warnings.push(Warning::NoEffect(text.to_string()));
+    }
+
+    given.ignored.extend(flags.iter().map(|(name, value)| Mention::of_flag(name, value)));
+    for (variable, value) in variables.iter().filter(|(name, _)| name.starts_with("ETCD_")) {
+        given.ignored.push(Mention::of_variable(variable, value, Reason::BesideFile));
+    }
 }
 
 /// Parses a configuration file. Value syntax is checked here, ahead of `Config::new`, so that the
@@ -392,7 +412,7 @@ impl Flags {
             connection_threads: self.connection_threads()?,
             memory_limit_bytes: self.memory_limit_bytes()?,
             user_limits: UserLimits::parse(&self.user_limits)?,
-            cors: if self.cors == "*" { Vec::new() } else { raw::urls("cors", &self.cors)? },
+            cors: Origins::parse(&self.cors)?,
             host_whitelist: self.allowed_hosts(),
             raft_read_timeout: self.raft_read_timeout.max(RAFT_TIMEOUT_MIN),
             raft_write_timeout: self.raft_write_timeout.max(RAFT_TIMEOUT_MIN),

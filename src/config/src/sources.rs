@@ -1,6 +1,6 @@
 //! Parses the command line and the environment like Go's `flag` and etcd's `pkg/flags`.
 
-use crate::flags::{self, ExplicitFlags, FLAGS, Kind, Warning};
+use crate::flags::{self, ExplicitFlags, FLAGS, Kind, Mention, Reason, Warning};
 use crate::go_syntax::parse_bool;
 use crate::raw::check;
 use crate::suggestions::similar;
@@ -159,9 +159,11 @@ pub fn add_environment(
             }
             None if name == "version" => {}
             // The value is not logged: etcd's container images take passwords in such variables.
-            None => given
-                .warnings
-                .push(Warning::NoEffect(format!("unrecognized environment variable {variable}"))),
+            None => {
+                let text = format!("unrecognized environment variable {variable}");
+                given.warnings.push(Warning::NoEffect(text));
+                given.ignored.push(Mention::of_variable(variable, value, Reason::Unrecognized));
+            }
         }
     }
 
@@ -191,7 +193,8 @@ mod tests {
 
     #[test]
     fn defaults_parse_as_their_flag_types() {
-        for flag in FLAGS {
+        // As in etcd, `--cors=` is an error, although the flag is empty by default.
+        for flag in FLAGS.iter().filter(|flag| flag.name != "cors") {
             assert_eq!(check(flag, flag.default), Ok(()), "--{}", flag.name);
         }
     }

@@ -3,14 +3,18 @@
 //! Keys are flag names, although some are nested in sections. A duration is either an integer
 //! number of nanoseconds, as in etcd, or a string as on the command line. etcd reads YAML 1.1 and
 //! converts it to JSON, so `yes` is true, keys are case-insensitive, and the last duplicate key
-//! wins.
+//! wins. Keys that have no effect are recorded, because they may ask for a protection.
 
-use crate::flags::{self, ExplicitFlags, Flag, Kind, Warning};
+mod tree;
+
+use crate::flags::{self, ExplicitFlags, Flag, Kind, Mention, Reason, Warning};
 use crate::go_syntax::parse_uint;
 use crate::sources::ConfigError;
-use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
-use std::collections::BTreeMap;
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use tree::{Node, SyntaxError};
+
+pub use tree::FILE_BYTES_MAX;
 
 /// Each section, and the prefix that turns its keys into flag names.
 const SECTIONS: [(&str, &str); 4] = [
@@ -44,11 +48,14 @@ const LISTS: [&str; 11] = [
     "discovery-endpoints",
 ];
 
+/// Longer paths of keys are truncated in messages.
+const PATH_LETTERS_MAX: usize = 200;
+
 /// An invalid configuration file.
 #[derive(Debug, thiserror::Error)]
 enum YamlError {
-    #[error("error unmarshaling configuration file: {0}")]
-    Syntax(yaml_serde::Error),
+    #[error(transparent)]
+    Syntax(#[from] SyntaxError),
     #[error("{0} is not a map of keys to values")]
     NotAMap(String),
     #[error("{0} has the wrong type")]
@@ -61,53 +68,126 @@ impl From<YamlError> for ConfigError {
     }
 }
 
-/// A YAML value. The library's own type can't be used because it rejects duplicate keys.
-enum Node {
-    Null,
-    Number(String),
-    Text(String),
-    List(Vec<Node>),
-    Map(BTreeMap<String, Node>),
-}
-
-/// Parses the first YAML document in a configuration file. Keys with a missing or empty value are
-/// treated as unset, unless that would make a security setting more permissive than in etcd.
+/// Converts the contents of a configuration file, as read by `detcd_env::text`, to a string.
 ///
 /// # Errors
 ///
-/// Fails if the file is not a valid YAML map, or a value has the wrong shape.
+/// Fails with the line number if the contents are not valid UTF-8.
+pub fn to_text(contents: Vec<u8>) -> io::Result<String> {
+    String::from_utf8(contents).map_err(|error| {
+        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+        let line = valid.split(|byte| *byte == b'\n').count();
+        let message = format!("line {line} is not valid UTF-8: save the file as UTF-8");
+        io::Error::new(io::ErrorKind::InvalidData, message)
+    })
+}
+
+/// Parses a configuration file. Keys with a missing or empty value are treated as unset, unless
+/// that would make a security setting more permissive than in etcd.
+///
+/// # Errors
+///
+/// Fails if the file is not a single YAML map, exceeds a limit, or has a value of the wrong shape.
 pub fn parse(text: &str) -> Result<ExplicitFlags, ConfigError> {
-    // Windows editors add a byte order mark. The parser would treat it as indentation and silently
-    // end the document after the first key.
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let first = yaml_serde::Deserializer::from_str(text).next();
-    let node = first.map_or(Ok(Node::Null), Node::deserialize);
-    let node = node.map_err(YamlError::Syntax)?;
+    let root = tree::parse(text).map_err(YamlError::Syntax)?;
 
     let mut given = ExplicitFlags::default();
-    for (key, value) in entries(node, "the configuration file")? {
+    for (key, value) in last_entries(&root, "the configuration file")? {
         let name = key.to_lowercase();
-        let Some((_, prefix)) = SECTIONS.iter().find(|(section, _)| *section == name) else {
-            set(&mut given, &name, &key, &value)?;
+        let Some(prefix) = section_prefix(&name) else {
+            set(&mut given, &name, key, value)?;
             continue;
         };
-        for (inner, value) in entries(value, &key)? {
+        for (inner, value) in last_entries(value, key)? {
             let flag = flag_in_section(prefix, &inner.to_lowercase());
-            set(&mut given, &flag, &format!("{key}.{inner}"), &value)?;
+            set(&mut given, &flag, &format!("{key}.{inner}"), value)?;
         }
     }
+
+    record_ignored(&mut given, "", &root);
     Ok(given)
 }
 
-/// The entries of a node that must be a map, or empty. `name` names the node in the error.
-fn entries(node: Node, name: &str) -> Result<BTreeMap<String, Node>, YamlError> {
+/// The last value of each key in a node that must be a map, or empty. `name` names the node in the
+/// error.
+fn last_entries<'a>(node: &'a Node, name: &str) -> Result<BTreeMap<&'a str, &'a Node>, YamlError> {
     match node {
         Node::Null => Ok(BTreeMap::new()),
-        Node::Map(map) => Ok(map),
+        Node::Map(map) => Ok(map.iter().map(|(key, value)| (key.as_str(), value)).collect()),
         Node::Number(_) | Node::Text(_) | Node::List(_) => {
             Err(YamlError::NotAMap(name.to_string()))
         }
     }
+}
+
+fn section_prefix(name: &str) -> Option<&'static str> {
+    let section = SECTIONS.iter().find(|(section, _)| section.eq_ignore_ascii_case(name));
+    section.map(|(_, prefix)| *prefix)
+}
+
+/// Records each key in `node`, at any depth, whose value is not in effect. `section` is the path of
+/// `node`, which is empty for the whole file.
+fn record_ignored(given: &mut ExplicitFlags, section: &str, node: &Node) {
+    let entries = match node {
+        Node::Map(entries) => entries,
+        Node::List(items) => {
+            return items.iter().for_each(|item| record_ignored(given, section, item));
+        }
+        Node::Null | Node::Number(_) | Node::Text(_) => return,
+    };
+    let prefix = if section.is_empty() { None } else { section_prefix(section) };
+
+    let mut seen = BTreeSet::new();
+    for (key, value) in entries {
+        let spelling = if section.is_empty() { key.clone() } else { format!("{section}.{key}") };
+        let spelling = shortened(&spelling);
+        if !seen.insert(key) {
+            let text = format!("duplicate key {spelling} in the configuration file: the last wins");
+            given.warnings.push(Warning::NoEffect(text));
+        }
+
+        let name = key.to_lowercase();
+        let flag = match prefix {
+            Some(prefix) => flags::find_any(&flag_in_section(prefix, &name)),
+            None if section.is_empty() => flags::find_any(&name),
+            None => None,
+        };
+
+        if let Some(flag) = flag {
+            let value = text(&flag, value).unwrap_or_default();
+            if given.values.get(flag.name) != Some(&value) {
+                let mention = Mention::of_flag(flag.name, &value);
+                given.ignored.push(Mention { spelling, reason: Reason::Overridden, ..mention });
+            }
+        } else if let Some((name, value)) = name_and_value(key, value) {
+            let section = section.to_string();
+            let reason = Reason::Unrecognized;
+            given.ignored.push(Mention { spelling, section, name, value, reason });
+        } else {
+            record_ignored(given, &spelling, value);
+        }
+    }
+}
+
+/// The setting in an entry with an unknown key, or `None` if the entry may contain further keys.
+fn name_and_value(key: &str, value: &Node) -> Option<(String, String)> {
+    // Between braces, `a:b` without a space is a key that has no value.
+    if let (Node::Null, Some((name, value))) = (value, key.split_once([':', '='])) {
+        return Some((name.to_string(), value.to_string()));
+    }
+    Some((key.to_string(), joined(value)?))
+}
+
+/// Makes a key's path fit for a one-line message.
+fn shortened(path: &str) -> String {
+    path.chars().take(PATH_LETTERS_MAX).collect::<String>().replace(char::is_control, "?")
+}
+
+/// A scalar, or the comma-separated items of a list of scalars.
+fn joined(value: &Node) -> Option<String> {
+    let Node::List(items) = value else { return value.scalar().cloned() };
+    let items: Option<Vec<&str>> = items.iter().map(|item| Some(&**item.scalar()?)).collect();
+    Some(items?.join(","))
 }
 
 /// The name of the flag for `key` in the section that has `prefix`.
@@ -125,9 +205,8 @@ fn set(given: &mut ExplicitFlags, name: &str, key: &str, value: &Node) -> Result
         return Ok(());
     }
     let Some(flag) = flags::find_any(name).filter(|flag| flag.kind != Kind::Obsolete) else {
-        given
-            .warnings
-            .push(Warning::NoEffect(format!("unrecognized key {key} in the configuration file")));
+        let text = format!("unrecognized key {} in the configuration file", shortened(key));
+        given.warnings.push(Warning::NoEffect(text));
         return Ok(());
     };
 
@@ -165,110 +244,20 @@ fn text(flag: &Flag, value: &Node) -> Option<String> {
                 _ => text.clone(),
             });
         }
-        (Node::List(items), _) if is_list => {
-            items.iter().map(|item| item.scalar().cloned()).collect()
-        }
+        (Node::List(_), _) if is_list => return joined(value),
         // A map becomes `name=value` pairs, for example in initial-cluster or feature-gates.
-        (Node::Map(map), _) if is_list => {
-            map.iter().map(|(key, value)| Some(format!("{key}={}", value.scalar()?))).collect()
+        (Node::Map(_), _) if is_list => {
+            let entries = last_entries(value, flag.name).ok()?;
+            entries.iter().map(|(key, value)| Some(format!("{key}={}", value.scalar()?))).collect()
         }
         _ => return value.scalar().cloned(),
     };
     Some(items?.join(","))
 }
 
-impl Node {
-    fn scalar(&self) -> Option<&String> {
-        match self {
-            Node::Number(text) | Node::Text(text) => Some(text),
-            Node::Null | Node::List(_) | Node::Map(_) => None,
-        }
-    }
-}
-
-impl<'de> Deserialize<'de> for Node {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Node, D::Error> {
-        deserializer.deserialize_any(NodeVisitor)
-    }
-}
-
-struct NodeVisitor;
-
-impl<'de> Visitor<'de> for NodeVisitor {
-    type Value = Node;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a string, a number, a list or a map")
-    }
-
-    fn visit_unit<E>(self) -> Result<Node, E> {
-        Ok(Node::Null)
-    }
-
-    fn visit_none<E>(self) -> Result<Node, E> {
-        Ok(Node::Null)
-    }
-
-    fn visit_bool<E>(self, truth: bool) -> Result<Node, E> {
-        Ok(Node::Text(truth.to_string()))
-    }
-
-    fn visit_i64<E>(self, number: i64) -> Result<Node, E> {
-        Ok(Node::Number(number.to_string()))
-    }
-
-    fn visit_u64<E>(self, number: u64) -> Result<Node, E> {
-        Ok(Node::Number(number.to_string()))
-    }
-
-    /// Helm writes large integers like `8.589934592e+09`. This formats them without a decimal
-    /// point.
-    fn visit_f64<E>(self, number: f64) -> Result<Node, E> {
-        Ok(Node::Number(number.to_string()))
-    }
-
-    fn visit_str<E>(self, text: &str) -> Result<Node, E> {
-        Ok(Node::Text(text.to_string()))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Node, A::Error> {
-        let mut list = Vec::new();
-        while let Some(item) = items.next_element()? {
-            list.push(item);
-        }
-        Ok(Node::List(list))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut pairs: A) -> Result<Node, A::Error> {
-        let mut map = BTreeMap::new();
-        while let Some((key, value)) = pairs.next_entry::<String, Node>()? {
-            if key != "<<" {
-                map.insert(key, value);
-                continue;
-            }
-
-            // `<<` merges other maps into this one, whose own keys have priority.
-            let maps = if let Node::List(maps) = value { maps } else { vec![value] };
-            for merged in maps {
-                for (key, value) in entries(merged, "<<").map_err(de::Error::custom)? {
-                    map.entry(key).or_insert(value);
-                }
-            }
-        }
-        Ok(Node::Map(map))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn byte_order_mark_is_ignored() {
-        let given = parse("\u{feff}name: m1\ndata-dir: /data\n").unwrap();
-        assert_eq!(given.values["name"], "m1");
-        assert_eq!(given.values["data-dir"], "/data");
-    }
 
     #[test]
     fn config_file_keys_map_to_flags() {

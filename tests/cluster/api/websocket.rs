@@ -171,7 +171,7 @@ async fn as_in_etcd_unlisted_host_and_unknown_version_are_rejected() {
 
 #[tokio::test]
 async fn cross_origin_requests_cannot_authenticate_with_a_cookie() {
-    let (_cluster, url) = start(&["--bcrypt-cost=4"]);
+    let (_cluster, url) = start(&["--bcrypt-cost=4", "--cors=*"]);
     let token = enable_auth(&url).await;
     let cookie = format!("token={token}");
     let foreign = ("origin", "http://evil.example");
@@ -179,6 +179,15 @@ async fn cross_origin_requests_cannot_authenticate_with_a_cookie() {
     assert!(may_watch(&url, &[("origin", &url), ("cookie", &cookie)]).await);
     assert!(!may_watch(&url, &[foreign, ("cookie", &cookie)]).await);
     assert!(may_watch(&url, &[foreign, ("authorization", &token)]).await);
+}
+
+#[tokio::test]
+async fn cross_origin_websocket_is_rejected_by_default() {
+    let (_cluster, url) = start(&[]);
+    assert!(may_watch(&url, &[]).await);
+    assert!(may_watch(&url, &[("origin", &url)]).await);
+    assert!(may_watch(&url, &[("origin", &url.replace("http:", "https:"))]).await);
+    assert_eq!(open(&url, "watch", &[("origin", "http://evil.example")]).await.err(), Some(403));
 }
 
 #[tokio::test]

@@ -1,11 +1,13 @@
-//! Tests JSON gateway streams behind nginx.
+//! Tests the JSON gateway behind nginx.
 
 use super::nginx::Nginx;
 use crate::support::settings;
 use anyhow::{Result, ensure};
 use harness::Cluster;
+use harness::http::Request;
 use std::io::BufRead;
-use tokio_tungstenite::tungstenite::{self, Message};
+use tokio_tungstenite::tungstenite::client::IntoClientRequest;
+use tokio_tungstenite::tungstenite::{self, HandshakeError, Message};
 
 /// Watches the key `a`. Keys and values are in base64.
 const WATCH: &str = r#"{"create_request":{"key":"YQ=="}}"#;
@@ -42,6 +44,44 @@ pub(crate) fn streams() -> Result<()> {
 
     read_until(&mut lines, VALUE)?;
     assert!(websocket.read()?.to_text()?.contains(VALUE));
+    Ok(())
+}
+
+/// Behind the manual's nginx configuration, only pages from the proxy's own origin are served.
+pub(crate) fn origins() -> Result<()> {
+    let cluster = Cluster::start(&settings::server(), 1, &[])?;
+    let manual = std::fs::read_to_string("docs/reference/tls.md")?;
+    let recipe = manual.split("```nginx").nth(1).and_then(|rest| rest.split("```").next());
+    let recipe = recipe.expect("the manual should have an nginx configuration");
+    let location = recipe.replace("http://127.0.0.1:2379", &cluster.members[0].client_url);
+
+    let directives = format!("server {{ listen ADDRESS; {location} }}");
+    let nginx = Nginx::start(&settings::tool("DETCD_NGINX")?, &directives)?;
+
+    // The origin has the scheme `https` if the proxy terminates TLS.
+    for (origin, is_allowed) in [
+        (None, true),
+        (Some("http://db.example:8443"), true),
+        (Some("https://db.example:8443"), true),
+        (Some("https://db.example"), false),
+        (Some("https://evil.example:8443"), false),
+    ] {
+        let mut put = Request::post(&nginx.address, "/v3/kv/put").host("db.example:8443").body(PUT);
+        let mut watch = "ws://db.example:8443/v3/watch".into_client_request()?;
+        if let Some(origin) = origin {
+            put = put.header("origin", origin);
+            watch.headers_mut().insert("origin", origin.parse()?);
+        }
+
+        let watch_status = match tungstenite::client(watch, nginx.connect()?) {
+            Ok((_, response)) => response.status(),
+            Err(HandshakeError::Failure(tungstenite::Error::Http(response))) => response.status(),
+            Err(error) => return Err(error.into()),
+        };
+        let statuses = (put.send()?.status, watch_status.as_u16());
+        let expected = if is_allowed { (200, 101) } else { (403, 403) };
+        ensure!(statuses == expected, "{origin:?} gives {statuses:?}");
+    }
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! DNS rebinding: a web page that has pointed its own host name at a member reaches no route.
+//! A web page cannot use a member, whether from its own origin or through DNS rebinding.
 
 use crate::security::client::{Client, base64};
 use crate::security::members::start;
@@ -51,4 +51,48 @@ async fn unlisted_host_is_rejected_on_every_route_of_every_port() {
         404
     );
     assert!(Client::new(clients).ok("Range", json!({"key": base64("k")})).await["kvs"].is_null());
+}
+
+#[tokio::test]
+async fn cross_origin_json_requests_are_rejected_by_default() {
+    let cluster = start(1, &[]);
+    let url = &cluster.endpoints()[0];
+    let client = Client::new(url);
+    client.put("k", "v").await;
+
+    // A browser sends this content type without a preflight request.
+    let send = |method: &str, path: &str, origin: &str| {
+        let request = Request::new(method, url, path).host("db.example").header("origin", origin);
+        request.header("content-type", "text/plain").body(r#"{"key":"aw=="}"#).send().unwrap()
+    };
+
+    for origin in ["http://evil.example", "http://db.example:8080", "http://db.example.a", "null"] {
+        for path in ["/v3/kv/range", "/v3/kv/deleterange", "/v3beta/kv/deleterange"] {
+            assert_eq!(send("POST", path, origin).status, 403, "{origin} {path}");
+        }
+        for (method, path) in [("OPTIONS", "/v3/kv/range"), ("GET", "/metrics")] {
+            assert!(!send(method, path, origin).head.contains("access-control"), "{path}");
+        }
+    }
+    assert!(client.ok("Range", json!({"key": base64("k")})).await["kvs"].is_array());
+
+    for origin in ["http://db.example", "https://db.example", "https://DB.example:443"] {
+        assert_eq!(send("POST", "/v3/kv/range", origin).status, 200, "{origin}");
+    }
+}
+
+#[test]
+fn cors_flag_allows_cross_origin_json_requests() {
+    for (cors, other_status) in [("*", 200), ("http://good.example", 403)] {
+        let cluster = start(1, &[&format!("--cors={cors}")]);
+        let send = |origin| {
+            let request = Request::post(&cluster.endpoints()[0], "/v3/kv/range");
+            request.header("origin", origin).body(r#"{"key":"aw=="}"#).send().unwrap()
+        };
+
+        let allowed = send("http://good.example");
+        assert_eq!(allowed.status, 200);
+        assert!(allowed.head.contains(&format!("access-control-allow-origin: {cors}")));
+        assert_eq!(send("http://other.example").status, other_status);
+    }
 }

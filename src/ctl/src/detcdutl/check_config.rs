@@ -4,9 +4,9 @@ use crate::local_error::LocalError;
 use anyhow::{Result, bail};
 use clap::Args;
 use detcd_config::auth_token::AuthToken;
-use detcd_config::security_warnings;
 use detcd_config::settings::{Config, Start, load};
-use detcd_env::{Clock, RealClock};
+use detcd_config::{security_warnings, yaml};
+use detcd_env::{Clock, RealClock, text};
 use detcd_jwt::Jwt;
 use detcd_net::tls::{check_files, shares_ca};
 
@@ -60,7 +60,8 @@ fn load_config(flags: &[String]) -> Result<Box<Config>> {
     // `load` keeps only the text of an I/O error, but the hint needs its kind.
     let mut read_error = None;
     let loaded = load(flags, &variables, |path| {
-        std::fs::read_to_string(path).inspect_err(|error| read_error = Some(error.kind()))
+        let contents = text::read_file(path, yaml::FILE_BYTES_MAX);
+        yaml::to_text(contents.inspect_err(|error| read_error = Some(error.kind()))?)
     });
 
     match (loaded, read_error) {

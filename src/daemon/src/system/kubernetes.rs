@@ -2,16 +2,18 @@
 //! using the pod's service account.
 
 use detcd_client::{Config, Connector};
-use detcd_env::Clock;
+use detcd_env::{Clock, text};
 use detcd_server::{Kubernetes, KubernetesError};
 use futures::future::BoxFuture;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{env, fmt, fs, io};
+use std::{env, fmt, io};
 
 /// Where the kubelet mounts the service account files. It rotates the token periodically.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// The size limit of the token and namespace files.
+const ACCOUNT_FILE_BYTES_MAX: u64 = 1 << 20;
 /// The request timeout. Every member shutdown waits for one request.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum response size. Real responses are much smaller.
@@ -130,7 +132,9 @@ fn variable(name: &'static str) -> Result<String, NotInPod> {
 
 fn read_account_file(name: &str) -> Result<String, RequestError> {
     let path = format!("{ACCOUNT}/{name}");
-    fs::read_to_string(&path).map_err(|error| RequestError::Account { path, error })
+    let contents = text::read_file(&path, ACCOUNT_FILE_BYTES_MAX)
+        .and_then(|contents| String::from_utf8(contents).map_err(io::Error::other));
+    contents.map_err(|error| RequestError::Account { path, error })
 }
 
 #[cfg(test)]

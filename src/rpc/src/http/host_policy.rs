@@ -1,6 +1,7 @@
 //! Controls which origins and host names may be used for plain HTTP and JSON requests (`--cors`,
 //! `--host-whitelist`; etcd, `embed/serve.go`).
 
+use detcd_config::Origins;
 use detcd_config::url::Url;
 use hyper::Request;
 use hyper::header::{
@@ -8,6 +9,7 @@ use hyper::header::{
     HeaderMap, HeaderValue, ORIGIN,
 };
 use std::net::IpAddr;
+use tonic::Status;
 
 const HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");
 const METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
@@ -15,16 +17,22 @@ const METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, 
 /// The allowed origins and host names.
 #[derive(Clone, Debug, Default)]
 pub struct HostPolicy {
-    /// The allowed origins; empty allows all.
+    allows_all_origins: bool,
+    /// The origins that `--cors` lists.
     origins: Vec<String>,
     /// The host names of this server; empty allows all.
     hosts: Vec<String>,
 }
 
 impl HostPolicy {
-    /// Creates a policy that allows the given origins and host names. An empty list allows all.
-    pub fn new(origins: &[Url], hosts: &[String]) -> HostPolicy {
-        HostPolicy { origins: origins.iter().map(origin).collect(), hosts: hosts.to_vec() }
+    /// Creates a policy that allows the given origins and host names. Empty `hosts` allow all.
+    pub fn new(origins: &Origins, hosts: &[String]) -> HostPolicy {
+        let listed = match origins {
+            Origins::All => Vec::new(),
+            Origins::Listed(urls) => urls.iter().map(origin).collect(),
+        };
+        let allows_all_origins = *origins == Origins::All;
+        HostPolicy { allows_all_origins, origins: listed, hosts: hosts.to_vec() }
     }
 
     /// Returns an error message if the request's host name is not allowed. The name could belong to
@@ -51,30 +59,38 @@ impl HostPolicy {
         self.rejection(request)
     }
 
-    /// Whether `--cors` is `*`, the default.
-    pub(crate) fn allows_all_origins(&self) -> bool {
-        self.origins.is_empty()
+    /// Returns an error if the request comes from a web page on another origin that `--cors` does
+    /// not allow. The scheme is not compared, because a proxy may add or remove TLS.
+    pub(crate) fn origin_rejection<B>(&self, request: &Request<B>) -> Option<Status> {
+        let from = request.headers().get(ORIGIN)?;
+        if self.allows_all_origins || self.lists(from) || is_origin_of(from, authority(request)) {
+            return None;
+        }
+        Some(Status::permission_denied("detcd: the request origin is not allowed by --cors"))
     }
 
-    /// Whether a request has no origin, an origin with this server's host and port, or one
-    /// explicitly listed in `--cors`. `is_secure` is whether the connection uses TLS.
+    /// Whether the cookies of an HTTP/1 request may authenticate it: it has no origin, this
+    /// server's own, or one that `--cors` lists explicitly. `is_secure` is whether the connection
+    /// uses TLS.
     pub(crate) fn is_trusted_origin(&self, headers: &HeaderMap, is_secure: bool) -> bool {
-        let Some(origin) = headers.get(ORIGIN) else { return true };
-        let origin = origin.to_str().unwrap_or_default();
-        let Some((scheme, authority)) = origin.split_once("://") else { return false };
+        let Some(from) = headers.get(ORIGIN) else { return true };
+        let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or("");
 
         // Without TLS, the scheme is unknown, because a proxy may have terminated TLS.
-        let has_own_scheme = !is_secure || scheme == "https";
-        let is_own = has_own_scheme && headers.get(HOST).is_some_and(|host| host == authority);
-        is_own || self.origins.iter().any(|known| known == origin)
+        let has_own_scheme = !is_secure || from.as_bytes().starts_with(b"https:");
+        (has_own_scheme && is_origin_of(from, host)) || self.lists(from)
+    }
+
+    fn lists(&self, from: &HeaderValue) -> bool {
+        self.origins.iter().any(|known| known.as_bytes().eq_ignore_ascii_case(from.as_bytes()))
     }
 
     /// Adds CORS headers to a response if the origin `from` is allowed to read it.
     pub(crate) fn add_cors_headers(&self, from: Option<&HeaderValue>, headers: &mut HeaderMap) {
-        let allowed = if self.allows_all_origins() {
+        let allowed = if self.allows_all_origins {
             HeaderValue::from_static("*")
         } else if let Some(from) = from
-            && self.origins.iter().any(|known| known == from)
+            && self.lists(from)
         {
             from.clone()
         } else {
@@ -93,13 +109,31 @@ fn origin(url: &Url) -> String {
     url.text.strip_suffix(default_port).unwrap_or(&url.text).to_string()
 }
 
-/// The host name in a request, without the port.
-fn host<B>(request: &Request<B>) -> &str {
+/// Whether an `Origin` header has the host and port of `authority`, under either scheme.
+fn is_origin_of(from: &HeaderValue, authority: &str) -> bool {
+    let from = from.to_str().unwrap_or_default();
+    let (from, default_port) = match from.split_once("://") {
+        Some(("http", from)) => (from, ":80"),
+        Some(("https", from)) => (from, ":443"),
+        _ => return false,
+    };
+
+    let from = from.strip_suffix(default_port).unwrap_or(from);
+    from.eq_ignore_ascii_case(authority.strip_suffix(default_port).unwrap_or(authority))
+}
+
+/// The host and optional port that a request is addressed to.
+fn authority<B>(request: &Request<B>) -> &str {
     let host_header = request.headers().get(HOST).and_then(|host| host.to_str().ok());
     let authority = request.uri().authority().map(hyper::http::uri::Authority::as_str);
 
     // An absolute request target overrides `Host` (RFC 9112, section 3.2.2).
-    let host = authority.or(host_header).unwrap_or("");
+    authority.or(host_header).unwrap_or("")
+}
+
+/// The host name in a request, without the port.
+fn host<B>(request: &Request<B>) -> &str {
+    let host = authority(request);
     match host.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => {
             without_brackets(host)
@@ -120,7 +154,7 @@ mod tests {
     fn policy() -> HostPolicy {
         let origins = Url::parse_list("http://a.example:80,https://b.example:8443");
         let hosts = ["good.example".to_string(), "::1".to_string()];
-        HostPolicy::new(&origins.unwrap(), &hosts)
+        HostPolicy::new(&Origins::Listed(origins.unwrap()), &hosts)
     }
 
     #[test]
@@ -160,9 +194,20 @@ mod tests {
     }
 
     #[test]
+    fn http2_authority_is_the_own_origin_under_either_scheme() {
+        let is_allowed = |origin| {
+            let request =
+                Request::post("https://c.example:2379/v3/kv/put").header("origin", origin);
+            policy().origin_rejection(&request.body(()).unwrap()).is_none()
+        };
+        assert!(is_allowed("https://c.example:2379") && is_allowed("http://c.example:2379"));
+        assert!(!is_allowed("https://c.example") && !is_allowed("null"));
+    }
+
+    #[test]
     fn ipv6_address_without_a_port_is_recognized() {
         let request = Request::builder().header("host", "[::1]").body(()).unwrap();
-        let allowing = |host: &str| HostPolicy::new(&[], &[host.to_string()]);
+        let allowing = |host: &str| HostPolicy::new(&Origins::All, &[host.to_string()]);
 
         assert_eq!(allowing("::1").rejection(&request), None);
         assert_eq!(allowing("[::1]").rejection(&request), None);
@@ -188,6 +233,7 @@ mod tests {
         for unlisted in [None, Some("https://a.example"), Some("https://b.example"), Some("*")] {
             assert_eq!(allowed(&policy(), unlisted), None, "{unlisted:?}");
         }
-        assert_eq!(allowed(&HostPolicy::default(), None), some("*"));
+        assert_eq!(allowed(&HostPolicy::default(), Some("http://a.example")), None);
+        assert_eq!(allowed(&HostPolicy::new(&Origins::All, &[]), None), some("*"));
     }
 }

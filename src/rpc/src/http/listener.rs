@@ -2,7 +2,7 @@
 
 use crate::api::interceptor::permit;
 use crate::api::table::kind_of;
-use crate::http::gateway::Gateway;
+use crate::http::gateway::{Gateway, error_response};
 use crate::http::grpc::{self, Services};
 use crate::http::gzip;
 use crate::http::handshake::TlsAcceptor;
@@ -313,6 +313,15 @@ impl HttpListener {
         }
         if let Some(redirect) = plain::without_double_slashes(request.uri()) {
             return redirect;
+        }
+
+        // A browser sends a simple POST from any page without asking, so omitting the CORS headers
+        // would hide only the response.
+        if let Some((_, gateway)) = json_api
+            && gateway.method_at(request.uri().path()).is_some()
+            && let Some(rejection) = policy.origin_rejection(&request)
+        {
+            return error_response(&rejection);
         }
 
         if let Some((_, gateway)) = json_api

@@ -80,15 +80,7 @@ fn rejection<B>(client: &Client, request: &Request<B>) -> Option<Response<Body>>
         return Some(plain::misdirected(text));
     }
 
-    // Browsers hide cross-origin POST responses, but let any page read from a WebSocket.
-    if !policy.allows_all_origins()
-        && !policy.is_trusted_origin(request.headers(), client.is_secure)
-    {
-        let status =
-            Status::permission_denied("detcd: the request origin is not allowed by --cors");
-        return Some(error_response(&status));
-    }
-    None
+    policy.origin_rejection(request).as_ref().map(error_response)
 }
 
 /// Converts the handshake to the equivalent POST request, with its token in a header.
