@@ -118,8 +118,20 @@ impl Disk for MemDisk {
     fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFuture<'a, ()> {
         Box::pin(async move {
             let mut state = self.change()?;
-            let contents = state.files.remove(from).ok_or_else(|| not_found(from))?;
-            state.files.insert(to.to_path_buf(), contents);
+            if !state.dirs.contains(from) {
+                let contents = state.files.remove(from).ok_or_else(|| not_found(from))?;
+                state.files.insert(to.to_path_buf(), contents);
+                return Ok(());
+            }
+
+            // A directory moves with everything below it.
+            let moved = |path: PathBuf| match path.strip_prefix(from) {
+                Ok(rest) => to.iter().chain(rest).collect(),
+                Err(_) => path,
+            };
+            let files = std::mem::take(&mut state.files).into_iter();
+            state.files = files.map(|(path, contents)| (moved(path), contents)).collect();
+            state.dirs = std::mem::take(&mut state.dirs).into_iter().map(moved).collect();
             Ok(())
         })
     }
