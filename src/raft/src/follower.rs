@@ -106,8 +106,8 @@ impl Follower {
     }
 
     /// Handles a report that `peer` is down. If it is the leader, this member stops ignoring
-    /// candidates and campaigns soon. A false report is harmless: the pre-vote fails as long as a
-    /// quorum hears from the leader, and the next heartbeat makes this member a follower again.
+    /// candidates and campaigns soon. After a false report, the pre-vote fails and the next
+    /// heartbeat makes this member a follower again, unless a majority suspects the leader too.
     pub(crate) fn peer_down(&self, state: &mut State, peer: NodeId) {
         // If the leader's lease has already expired, a campaign is already scheduled.
         if self.leader == Some(peer) && state.election_timer.is_in_lease() {

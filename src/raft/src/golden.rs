@@ -56,6 +56,8 @@ enum Command {
     Release,
     /// Installs the applied state of the second node on the first, as a snapshot.
     Fetch(NodeId, NodeId),
+    /// Begins to install a snapshot with this index and term. `install` completes the installation.
+    Prepare(NodeId, Index, Term),
     /// Stops applying a node's committed entries automatically.
     Slow(NodeId),
     /// Applies this many of a slow node's committed entries.
@@ -466,6 +468,7 @@ impl goldenscript::Runner for Group {
                 std::mem::take(&mut self.held).into_iter().for_each(|held| self.receive(held));
             }
             Command::Fetch(id, sender) => self.fetch(id, sender),
+            Command::Prepare(id, index, term) => _ = self.prepare_install(id, index, term),
             Command::Slow(id) => self.node(id).unapplied = Some(Vec::new()),
             Command::Apply(id, count) => {
                 let unapplied = self.node(id).unapplied.as_mut().expect("a slow node");

@@ -134,6 +134,8 @@ impl Leader {
     pub(crate) fn follower_halted(&mut self, follower: NodeId) {
         if let Some(progress) = self.progress.get_mut(&follower) {
             progress.is_halted = true;
+            // It can't campaign, so it must not be chosen as a successor.
+            progress.responded_at = None;
         }
     }
 
