@@ -9,15 +9,15 @@ use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
-    CompactionRequest, Compare, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
-    WatchResponse,
+    AlarmRequest, AlarmType, AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest,
+    AuthUserDeleteRequest, AuthUserGrantRoleRequest, CompactionRequest, Compare, LeaseGrantRequest,
+    LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest, RangeRequest,
+    RequestOp, TxnRequest, WatchCreateRequest, WatchResponse,
 };
 use detcd_proto::mvccpb::event::EventType;
 use detcd_server::{Caller, Handle, Server, ServerConfig, WatchSession, queue_prefix};
 use detcd_state::apply::request::Op;
-use detcd_state::auth::Identity;
+use detcd_state::auth::{CertificateName, Identity, User};
 use futures::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -512,6 +512,48 @@ async fn long_read_transaction_at_a_negative_revision_fails_as_compacted() {
 
     let response = member.run(member.handle().kv.txn(&Caller::anonymous(), request)).await;
     assert_eq!(response, Err(Error::Compacted));
+}
+
+#[tokio::test]
+async fn long_read_with_a_certificate_fails_only_if_it_loses_permission() {
+    let member = Member::new().await;
+    let handle = member.handle();
+    let change = async |op| member.run(handle.auth.change_auth(&Caller::server(), op)).await;
+    for number in 0..10 {
+        member.put(&format!("k{number}"), "v").await;
+    }
+    for name in ["root", "bob"] {
+        let user = AuthUserAddRequest { name: name.into(), ..Default::default() };
+        let grant = AuthUserGrantRoleRequest { user: name.into(), role: "root".into() };
+        change(Op::AuthUserAdd(user)).await.unwrap();
+        change(Op::AuthUserGrantRole(grant)).await.unwrap();
+    }
+
+    // Together, these ranges scan more keys than a single read step allows.
+    let range = RangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        serializable: true,
+        ..Default::default()
+    };
+    let success = vec![RequestOp { request: Some(Request::RequestRange(range)) }; 100];
+    let request = TxnRequest { success, ..Default::default() };
+
+    let denied = Some(Error::PermissionDenied);
+    for (name, op, expected) in [
+        ("nobody", Op::AuthEnable(AuthEnableRequest {}), denied.clone()),
+        ("bob", Op::AuthRoleAdd(AuthRoleAddRequest { name: "other".into() }), None),
+        ("bob", Op::AuthUserDelete(AuthUserDeleteRequest { name: "bob".into() }), denied),
+    ] {
+        let names = CertificateName { common_name: name.into(), uris: Vec::new() };
+        let identity = Identity::Unchecked(User::of_certificate(&names));
+        let caller = Caller { identity, ..Caller::anonymous() };
+
+        let mut read = Box::pin(handle.kv.txn(&caller, request.clone()));
+        assert!(read.as_mut().now_or_never().is_none(), "read should need several steps");
+        change(op).await.unwrap();
+        assert_eq!(member.run(read).await.err(), expected, "{name}");
+    }
 }
 
 #[tokio::test]

@@ -134,6 +134,80 @@ async fn lagging_member_denies_snapshot_after_root_role_is_revoked() {
     assert_eq!(backup.unwrap_err().message(), "etcdserver: permission denied");
 }
 
+/// The requests reach a suspended follower together with the entry that enables authentication.
+#[tokio::test]
+async fn lagging_member_identifies_certificates_right_after_auth_enable() {
+    let files = Files::new();
+    let cluster = start_with_client_tls(3, &files.client_port_flags());
+    let urls = cluster.endpoints();
+    let first = connect(&files, &urls[0], "root").await;
+    let status = MaintenanceClient::new(first).status(api::StatusRequest {}).await;
+    let status = status.unwrap().into_inner();
+    let follower = usize::from(status.leader == status.header.unwrap().member_id);
+
+    let root = connect(&files, &urls[1 - follower], "root").await;
+    let bob = connect(&files, &urls[follower], "bob").await;
+    let nobody = connect(&files, &urls[follower], "nobody").await;
+    for client in [&bob, &nobody] {
+        put(client.clone(), "before").await.unwrap();
+    }
+
+    cluster.freeze(follower).unwrap();
+    // These entries keep the follower from applying the change before it reads the requests.
+    for _ in 0..20 {
+        put(root.clone(), &"x".repeat(50_000)).await.unwrap();
+    }
+    enable_auth(&root).await;
+
+    let thaw = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        cluster.signal(follower, "-CONT").unwrap();
+    };
+    let (permitted, denied, ()) = tokio::join!(call_each_kind(bob), call_each_kind(nobody), thaw);
+    assert_eq!(permitted, [None, None, None]);
+    let expected = ["permission denied", "permission denied", "user name not found"];
+    assert_eq!(denied, expected.map(|text| Some(format!("etcdserver: {text}"))));
+}
+
+/// Concurrently reads a key, writes it and lists the users. Returns the error of each request.
+async fn call_each_kind(channel: Channel) -> [Option<String>; 3] {
+    let mut kv = KvClient::new(channel.clone());
+    let mut auth = AuthClient::new(channel.clone());
+    let (read, written, listed) = tokio::join!(
+        kv.range(api::RangeRequest { key: "a".into(), ..Default::default() }),
+        put(channel, "value"),
+        auth.user_list(api::AuthUserListRequest {}),
+    );
+    [read.err(), written.err(), listed.err()].map(|error| Some(error?.message().to_string()))
+}
+
+#[tokio::test]
+async fn role_changes_do_not_fail_requests_with_certificates() {
+    let files = Files::new();
+    let cluster = start_with_client_tls(1, &files.client_port_flags());
+    let url = &cluster.members[0].client_url;
+    let root = connect(&files, url, "root").await;
+    let bob = connect(&files, url, "bob").await;
+    enable_auth(&root).await;
+
+    let add_roles = async {
+        for number in 0..100 {
+            let role = api::AuthRoleAddRequest { name: format!("role-{number}") };
+            AuthClient::new(root.clone()).role_add(role).await.unwrap();
+        }
+    };
+    let call = async {
+        loop {
+            assert_eq!(call_each_kind(bob.clone()).await, [None, None, None]);
+        }
+    };
+    tokio::select! {
+        biased;
+        () = add_roles => {}
+        () = call => {}
+    }
+}
+
 #[tokio::test]
 async fn certificate_without_common_name_is_limited_to_health_checks() {
     let files = Files::new();

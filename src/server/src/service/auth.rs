@@ -94,9 +94,11 @@ impl AuthService {
         let auth = &state.auth;
         let revision = auth.revision();
         if !auth.is_enabled() {
-            let name = credentials.certificate.as_ref().map(|names| &names.common_name[..]);
-            let name = name.filter(|name| !name.is_empty());
-            return name.map_or(Identity::Anonymous, |name| Identity::Unchecked(name.into()));
+            // A client with a token must never get its certificate's permissions.
+            return match (&credentials.token, &credentials.certificate) {
+                (None, Some(names)) => Identity::Unchecked(User::of_certificate(names)),
+                _ => Identity::Anonymous,
+            };
         }
 
         // A token takes precedence over a certificate.
@@ -111,7 +113,7 @@ impl AuthService {
             }
             // As in etcd, a certificate without a common name is a user without permissions. It
             // may do what any user may, such as a health check.
-            (None, None, Some(names)) => return Identity::user(&names.common_name, revision),
+            (None, None, Some(names)) => Some(User::of_certificate(names)),
             (None, None, None) => return Identity::Anonymous,
         };
         user.map_or(Identity::BadToken, Identity::User)

@@ -354,15 +354,13 @@ fn is_same(applied: &ConfChange, requested: &ConfChange) -> bool {
 /// The caller of a change, as it is sent to the leader.
 fn forwarded_caller(identity: &Identity) -> raftpb::Caller {
     match identity {
-        Identity::User(user) => raftpb::Caller {
+        Identity::User(user) | Identity::Unchecked(user) => raftpb::Caller {
             username: user.name.to_string(),
             auth_revision: user.revision,
             is_member: false,
         },
         Identity::Server => raftpb::Caller { is_member: true, ..Default::default() },
-        Identity::Anonymous | Identity::Unchecked(_) | Identity::BadToken | Identity::Member(_) => {
-            raftpb::Caller::default()
-        }
+        Identity::Anonymous | Identity::BadToken | Identity::Member(_) => raftpb::Caller::default(),
     }
 }
 

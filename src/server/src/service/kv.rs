@@ -15,6 +15,7 @@ use detcd_proto::{Error, Result, etcdserverpb as api, mvccpb};
 use detcd_state::apply::operations::RequiredAccess;
 use detcd_state::apply::request::Op;
 use detcd_state::apply::{Response, StateMachine, validation};
+use detcd_state::auth::Identity;
 use detcd_state::mvcc::{PendingResponse, RangeCursor, ResponseSize};
 use std::sync::Arc;
 
@@ -33,7 +34,47 @@ enum Progress {
 struct StartedRead {
     revision: i64,
     compacted: i64,
+    auth_version: AuthVersion,
     response: PendingResponse,
+}
+
+/// Changes whenever any caller's permissions may have changed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct AuthVersion {
+    is_enabled: bool,
+    revision: u64,
+}
+
+impl AuthVersion {
+    fn of(state: &StateMachine) -> AuthVersion {
+        AuthVersion { is_enabled: state.auth.is_enabled(), revision: state.auth.revision() }
+    }
+}
+
+/// A read-only request.
+#[derive(Clone, Copy)]
+enum ReadRequest<'a> {
+    Range(&'a api::RangeRequest),
+    Txn(&'a api::TxnRequest),
+}
+
+impl ReadRequest<'_> {
+    fn authorize(self, state: &StateMachine, caller: &Caller) -> Result<()> {
+        match self {
+            ReadRequest::Range(range) => {
+                state.auth.may_read(&caller.identity, &range.key, &range.range_end)
+            }
+            ReadRequest::Txn(txn) => {
+                let authorizer = state.authorizer(&caller.identity);
+                // The token may have become invalid since the request began, which matters even if
+                // the transaction touches no keys.
+                if caller.identity.has_token() {
+                    authorizer.check(&RequiredAccess::User)?;
+                }
+                authorizer.check(&RequiredAccess::Txn(txn))
+            }
+        }
+    }
 }
 
 /// The context of a request whose response is read in chunks.
@@ -42,15 +83,26 @@ struct Reader<'a> {
     caller: &'a Caller,
     /// The memory reserved for the request itself.
     request_bytes: usize,
-    /// Whether the request is read-only, in which case it fails if permissions change between
-    /// steps. A write has already been applied, so its response is read regardless.
-    is_read_only: bool,
+    /// Set for a read-only request, which fails if it loses permission between steps. A write has
+    /// already been applied, so its response is read regardless.
+    authorized: Option<(ReadRequest<'a>, AuthVersion)>,
 }
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
     #[inline]
-    fn new(caller: &Caller, is_read_only: bool) -> Reader<'_> {
-        Reader { caller, request_bytes: caller.permit.data_bytes(), is_read_only }
+    fn new(caller: &'a Caller, authorized: Option<(ReadRequest<'a>, AuthVersion)>) -> Reader<'a> {
+        Reader { caller, request_bytes: caller.permit.data_bytes(), authorized }
+    }
+
+    /// Authorizes a read-only request again if permissions have changed since it began.
+    fn reauthorize(&self, state: &StateMachine) -> Result<()> {
+        let Some((request, version)) = self.authorized else { return Ok(()) };
+        state.auth.check_unchanged(&self.caller.identity)?;
+        if version == AuthVersion::of(state) {
+            Ok(())
+        } else {
+            request.authorize(state, self.caller)
+        }
     }
 
     /// The memory needed for the request and the response so far.
@@ -105,7 +157,7 @@ impl KvService {
         self.admit_read(caller, request.serializable).await?;
         self.context.metrics.mvcc_range_total.inc();
 
-        match self.read(caller, |state| start_range(state, caller, &request)).await? {
+        match self.read(caller, ReadRequest::Range(&request)).await? {
             (revision, response_op::Response::ResponseRange(mut response)) => {
                 response.header = Some(self.status.header_at(revision));
                 Ok(response)
@@ -114,15 +166,15 @@ impl KvService {
         }
     }
 
-    /// Reads a response at one revision, and returns the revision and the response. `open` must
-    /// authorize the caller, and then start the response.
+    /// Reads a response at one revision, and returns the revision and the response.
     async fn read(
         &self,
         caller: &Caller,
-        open: impl Fn(&StateMachine) -> Result<PendingResponse>,
+        request: ReadRequest<'_>,
     ) -> Result<(i64, response_op::Response)> {
-        let reader = Reader::new(caller, true);
-        let started = self.begin_read(&open)?;
+        let open = |state: &StateMachine| self.start_response(state, caller, request);
+        let started = self.begin_read(open)?;
+        let reader = Reader::new(caller, Some((request, started.auth_version)));
 
         // Most responses fit in their first chunk. Boxing the slow path keeps their futures small.
         if reader.is_complete_and_reserved(&started.response) {
@@ -149,6 +201,7 @@ impl KvService {
         Ok(StartedRead {
             revision: store.revision(),
             compacted: store.compact_revision(),
+            auth_version: AuthVersion::of(&state),
             response,
         })
     }
@@ -167,7 +220,7 @@ impl KvService {
     ) -> Result<(i64, response_op::Response)> {
         let mut queue_slot: Option<QueueSlot> = None;
         while !reader.is_complete_and_reserved(&started.response) {
-            let StartedRead { revision, compacted, mut response } = started;
+            let StartedRead { revision, compacted, mut response, .. } = started;
             let queued =
                 queue_slot.get_or_insert_with(|| reader.caller.permit.queue(WorkKind::Read, 1));
 
@@ -256,9 +309,7 @@ impl KvService {
     async fn step(&self, response: &mut PendingResponse, reader: Reader<'_>) -> Result<()> {
         detcd_env::yield_now().await;
         self.retry_until_readable(|state| {
-            if reader.is_read_only {
-                state.auth.check_unchanged(&reader.caller.identity)?;
-            }
+            reader.reauthorize(state)?;
             response.resume_read(&state.store, &mut CHUNK_KEYS.get())
         })
         .await?;
@@ -383,9 +434,9 @@ impl KvService {
     /// previously acknowledged writes are applied locally.
     async fn admit_read(&self, caller: &Caller, serializable: bool) -> Result<()> {
         self.lifecycle.check_running()?;
-        let view = self.status.view();
-        if view.is_learner && !serializable {
-            return Err(Error::NotSupportedForLearner);
+        // A learner can serve linearizable reads, but as in etcd only its health checks use them.
+        if !serializable && caller.identity != Identity::Server {
+            self.status.check_voter()?;
         }
         if caller.require_leader {
             self.status.check_leader()?;
@@ -467,35 +518,34 @@ impl KvService {
         let mut timer = RequestTimer::start(&self.context, "ReadonlyTxn");
         self.admit_read(caller, is_serializable(request)).await?;
 
-        let outcome = self.read(caller, |state| self.start_txn(state, caller, request)).await;
+        let outcome = self.read(caller, ReadRequest::Txn(request)).await;
         timer.has_succeeded = outcome.is_ok();
 
         let (_revision, response) = outcome?;
         Ok(response)
     }
 
-    /// Authorizes a read-only transaction, and starts its response.
-    fn start_txn(
+    /// Authorizes a read-only request, and starts its response.
+    fn start_response(
         &self,
         state: &StateMachine,
         caller: &Caller,
-        request: &api::TxnRequest,
+        request: ReadRequest<'_>,
     ) -> Result<PendingResponse> {
-        let authorizer = state.authorizer(&caller.identity);
-        // The token may have become invalid since the request began, which matters even if the
-        // transaction touches no keys.
-        if caller.identity.has_token() {
-            authorizer.check(&RequiredAccess::User)?;
-        }
-        authorizer.check(&RequiredAccess::Txn(request))?;
+        request.authorize(state, caller)?;
         state.check_readable()?;
-        self.proposer.check_compares(state, request)?;
-        Ok(PendingResponse::to_txn(&state.store, request.clone()))
+        match request {
+            ReadRequest::Range(range) => PendingResponse::to_range(&state.store, range.clone()),
+            ReadRequest::Txn(txn) => {
+                self.proposer.check_compares(state, txn)?;
+                Ok(PendingResponse::to_txn(&state.store, txn.clone()))
+            }
+        }
     }
 
     /// Writes keys, and reads the previous or current values that the response contains.
     async fn write(&self, caller: &Caller, op: Op) -> Result<response_op::Response> {
-        let reader = Reader::new(caller, false);
+        let reader = Reader::new(caller, None);
         let Response::Written(mut response) = self.proposer.propose(caller, op).await? else {
             unreachable!("a KV write always has a KV response")
         };
@@ -560,17 +610,6 @@ impl KvService {
     pub fn chunk_bytes_max(&self) -> usize {
         self.context.settings.limits.max_request_bytes
     }
-}
-
-/// Authorizes a range, and starts its response.
-fn start_range(
-    state: &StateMachine,
-    caller: &Caller,
-    request: &api::RangeRequest,
-) -> Result<PendingResponse> {
-    state.auth.may_read(&caller.identity, &request.key, &request.range_end)?;
-    state.check_readable()?;
-    PendingResponse::to_range(&state.store, request.clone())
 }
 
 /// Maps the error for a write that was applied but whose response cannot be read. It must not look

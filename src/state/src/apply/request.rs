@@ -19,8 +19,9 @@ pub fn encode(id: u64, identity: &Identity, op: Op) -> Bytes {
 pub fn encode_with_nonce(id: u64, nonce: u64, identity: &Identity, op: Op) -> Bytes {
     let mut request = raftpb::Request { id, nonce, op: Some(op), ..Default::default() };
     match identity {
-        Identity::Anonymous | Identity::Unchecked(_) | Identity::BadToken => {}
-        Identity::User(user) => {
+        Identity::Anonymous | Identity::BadToken => {}
+        // An earlier entry that this member has not applied yet may enable authentication.
+        Identity::User(user) | Identity::Unchecked(user) => {
             request.username = user.name.to_string();
             request.auth_revision = user.revision;
         }

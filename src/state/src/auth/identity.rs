@@ -9,9 +9,9 @@ use std::sync::Arc;
 pub enum Identity {
     /// A client without credentials.
     Anonymous,
-    /// The name from a client certificate while authentication is disabled. Treated as `Anonymous`,
-    /// but kept because authentication may be enabled during a long-lived request such as a watch.
-    Unchecked(Arc<str>),
+    /// A certificate's holder, identified while authentication was disabled on this member. It is
+    /// authorized like a `User` if authentication is enabled by the time of the check.
+    Unchecked(User),
     /// A client with an invalid token.
     BadToken,
     /// An authenticated user.
@@ -23,7 +23,8 @@ pub enum Identity {
 }
 
 /// A user and the auth revision at which their credentials were verified. If users or roles have
-/// changed since then, the request is rejected and the client must reauthenticate.
+/// changed since then, the request is rejected and the client must reauthenticate. A certificate
+/// has no such revision; see `User::of_certificate`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     /// The user's name.
@@ -34,6 +35,15 @@ pub struct User {
     /// password changes. `None` for certificate authentication and for identities read from the
     /// log, which does not store it.
     pub password: Option<Fingerprint>,
+}
+
+impl User {
+    /// The user that a client certificate names. No change to users or roles invalidates a
+    /// certificate, so this identity is never out of date: a read is authorized by the permissions
+    /// at the time of the read, and a write by those at its position in the log.
+    pub fn of_certificate(names: &CertificateName) -> User {
+        User { name: names.common_name[..].into(), revision: ANY_REVISION, password: None }
+    }
 }
 
 /// Identifies a stored password hash. The same password with a different salt has a different
@@ -52,7 +62,8 @@ impl Fingerprint {
     }
 }
 
-/// An auth revision that is never out of date. See `Identity::long_lived`.
+/// An auth revision that is never out of date. See `Identity::long_lived` and
+/// `User::of_certificate`.
 pub(crate) const ANY_REVISION: u64 = u64::MAX;
 
 impl Identity {
@@ -67,12 +78,12 @@ impl Identity {
     }
 
     /// Returns the identity to use for a long-lived request such as a watch. It remains valid
-    /// across auth revisions, because such requests are reauthorized after each change. It must not
-    /// be written to the log.
+    /// across auth revisions, because such requests are reauthorized after each change. With a
+    /// token, it must not be written to the log, which does not record the token's password.
     pub fn long_lived(&self) -> Identity {
         match self {
             Identity::User(user) => Identity::User(User { revision: ANY_REVISION, ..user.clone() }),
-            Identity::Unchecked(name) => Identity::user(name, ANY_REVISION),
+            Identity::Unchecked(user) => Identity::User(user.clone()),
             other => other.clone(),
         }
     }

@@ -255,9 +255,9 @@ impl AuthStore {
         }
 
         match identity {
-            Identity::Anonymous | Identity::Unchecked(_) => Err(Error::UserEmpty),
+            Identity::Anonymous => Err(Error::UserEmpty),
             Identity::BadToken => Err(Error::InvalidAuthToken),
-            Identity::User(user) => {
+            Identity::User(user) | Identity::Unchecked(user) => {
                 self.check_password(user)?;
                 Ok(Some(user))
             }
@@ -314,8 +314,7 @@ impl AuthStore {
     ///
     /// Fails if the caller is neither that user nor an admin, or if the user does not exist.
     pub fn roles_of(&self, identity: &Identity, name: &str) -> Result<Vec<String>> {
-        self.check_authenticated(identity)?;
-        if !matches!(identity, Identity::User(user) if *user.name == *name) {
+        if self.user_to_check(identity)?.is_some_and(|user| *user.name != *name) {
             self.check_admin(identity)?;
         }
         Ok(self.user(name)?.roles.clone())
@@ -328,8 +327,7 @@ impl AuthStore {
     ///
     /// Fails if the caller neither has that role nor is an admin, or if the role does not exist.
     pub fn permissions_of(&self, identity: &Identity, name: &str) -> Result<Vec<Permission>> {
-        self.check_authenticated(identity)?;
-        if !matches!(identity, Identity::User(user) if self.has_role(&user.name, name)) {
+        if self.user_to_check(identity)?.is_some_and(|user| !self.has_role(&user.name, name)) {
             self.check_admin(identity)?;
         }
 
