@@ -28,6 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // The emitted paths would not exist, so cargo would rebuild every time.
         .emit_rerun_if_changed(false)
         .bytes(["."])
+        .btree_map(["."])
         .compile_protos(&PROTOS, &[ROOT])?;
     use_own_channel(&out.join("sim"))?;
 
@@ -38,8 +39,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // `field_count.rs` needs the nested and repeated fields of every message.
     let mut layouts = String::new();
     for file in &descriptors.file {
-        for message in &file.message_type {
-            let name = layout_of(&format!(".{}.{}", file.package(), message.name()));
+        let package = format!(".{}", file.package());
+        let mut messages = Vec::from_iter(file.message_type.iter().map(|it| (package.clone(), it)));
+        while let Some((scope, message)) = messages.pop() {
+            // The entries of a map field are nested messages.
+            let full_name = format!("{scope}.{}", message.name());
+            messages.extend(message.nested_type.iter().map(|nested| (full_name.clone(), nested)));
+
+            let name = layout_of(&full_name);
             layouts += &format!("#[allow(dead_code)] static {name}: Layout = Layout(&[");
             for field in &message.field {
                 let is_repeated = field.label().as_str_name() == "LABEL_REPEATED";

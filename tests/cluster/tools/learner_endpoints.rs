@@ -10,8 +10,8 @@ use std::process::Stdio;
 const ROUNDS: usize = 3;
 const LEARNER_ERROR: &str = "rpc not supported for learner";
 
-#[test]
-fn commands_fail_over_from_a_learner_to_a_voter() {
+/// Starts a voter and a learner. Returns their cluster and their client URLs.
+fn start_voter_and_learner() -> (Cluster, String, String) {
     let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let second = cluster.add().unwrap();
     let voter = cluster.members[0].client_url.clone();
@@ -23,6 +23,42 @@ fn commands_fail_over_from_a_learner_to_a_voter() {
     cluster.join(second, &[0]).unwrap();
     let read = ["get", "key", "--consistency=s"];
     retry(TIMEOUT, || detcdctl(&learner).args(read).try_run_ok()).unwrap();
+    (cluster, voter, learner)
+}
+
+#[test]
+fn commands_for_the_whole_cluster_succeed_with_a_learner() {
+    let (_cluster, voter, learner) = start_voter_and_learner();
+    retry(TIMEOUT, || {
+        let members = detcdctl(&voter).args(["member", "list"]).run_ok();
+        if members.contains(&learner) { Ok(()) } else { Err(members) }
+    })
+    .unwrap();
+
+    for line in ["defrag", "endpoint hashkv", "endpoint status"] {
+        let output = detcdctl(&voter).args(line.split(' ')).arg("--cluster").run_ok();
+        assert!(output.contains(&voter) && output.contains(&learner), "{line}: {output}");
+    }
+
+    // A learner serves no linearizable read and no login, so these commands skip it.
+    for line in [
+        "endpoint health",
+        "--user=root:secret defrag",
+        "--user=root:secret endpoint hashkv",
+        "--user=root:secret endpoint status",
+    ] {
+        let output = detcdctl(&voter).args(line.split(' ')).arg("--cluster").run();
+        assert!(output.status.success() && output.stdout.contains(&voter), "{line}: {output}");
+        assert!(output.stderr.contains(&format!("Skipped endpoint {learner}")), "{line}: {output}");
+
+        let named = detcdctl(&learner).args(line.split(' ')).run();
+        assert!(!named.status.success(), "{line}: {named}");
+    }
+}
+
+#[test]
+fn commands_fail_over_from_a_learner_to_a_voter() {
+    let (mut cluster, voter, learner) = start_voter_and_learner();
 
     // With no voter among the endpoints, the learner's error is returned.
     let rejected = detcdctl(&format!("{learner},{learner}")).args(["put", "key", "lost"]).run();

@@ -105,3 +105,20 @@ fn learner_promotes_itself_if_the_leader_has_the_flag_too() {
         assert!(client.http_get("/status").await.unwrap().1.contains(r#""voters":2"#));
     });
 }
+
+/// Operators wait for a learner's `/health` before they promote it.
+#[test]
+fn learner_is_healthy_only_while_it_reaches_the_leader() {
+    Scenario::new().members(1).spare_members(1).run(async |cluster| {
+        cluster.client(0).add_learner(1).await.unwrap();
+        let learner = cluster.client(1);
+        let status = async |path| learner.http_get(path).await.map(|(status, _)| status).ok();
+
+        eventually(secs(30), async || status("/health").await == Some(200)).await;
+        assert_eq!(status("/readyz").await, Some(503));
+
+        cluster.isolate(1);
+        assert_eq!(status("/health").await, Some(503));
+        assert_eq!(status("/health?serializable=true").await, Some(200));
+    });
+}

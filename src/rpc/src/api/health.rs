@@ -1,9 +1,14 @@
 //! Handlers for the gRPC health service, which reports whether this server accepts requests.
+//!
+//! As in etcd, a learner rejects all of these RPCs, so that load balancers send it no clients.
 
 use crate::api::handler::{Responses, StreamCall, UnaryCall};
 use crate::api::interceptor::permit;
 use detcd_proto::health::health_check_response::ServingStatus;
-use detcd_proto::health::{HealthCheckRequest, HealthCheckResponse};
+use detcd_proto::health::{
+    HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse,
+};
+use detcd_proto::to_status;
 use detcd_server::{Lifecycle, RequestPolicy};
 use detcd_state::auth::Identity;
 use futures::stream::{self, StreamExt};
@@ -20,6 +25,14 @@ pub(super) async fn check(
     Ok(to_response(status_of(&call.api.interceptor.lifecycle)))
 }
 
+pub(super) async fn list(
+    call: UnaryCall<'_>,
+    _request: HealthListRequest,
+) -> Result<HealthListResponse, Status> {
+    let server = to_response(status_of(&call.api.interceptor.lifecycle));
+    Ok(HealthListResponse { statuses: [(String::new(), server)].into() })
+}
+
 /// Sends the current status, then `NotServing` when the member stops serving. This must work in
 /// every member state, so it skips the interceptor's checks and the audit log.
 pub(super) async fn watch(
@@ -27,9 +40,13 @@ pub(super) async fn watch(
     request: Request<HealthCheckRequest>,
 ) -> Result<Responses<HealthCheckResponse>, Status> {
     let interceptor = &call.api.interceptor;
-    let call_metrics = call.method.counters.begin(interceptor.clock.now());
+    let mut call_metrics = call.method.counters.begin(interceptor.clock.now());
     call.method.counters.received(request.get_ref().encoded_len());
     interceptor.identify(&permit(request.extensions()), &Identity::Anonymous)?;
+    if let Err(rejection) = interceptor.status.check_voter().map_err(to_status) {
+        call_metrics.code = rejection.code();
+        return Err(rejection);
+    }
     let accepted = interceptor.accept_stream(call_metrics, request.metadata());
 
     let lifecycle = interceptor.lifecycle.clone();

@@ -193,7 +193,7 @@ rpcs! {
             request: pb::DefragmentRequest,
             handler: maintenance::defragment,
             admission: URGENT,
-            checks: [Voter],
+            checks: [],
             audit: subject::cluster_change,
             json: ["maintenance/defragment"],
         }
@@ -209,7 +209,7 @@ rpcs! {
             request: pb::HashKvRequest,
             handler: maintenance::hash_kv,
             admission: NORMAL,
-            checks: [Voter],
+            checks: [],
             audit: subject::inspection,
             json: ["maintenance/hashkv"],
         }
@@ -445,7 +445,15 @@ rpcs! {
             request: healthpb::HealthCheckRequest,
             handler: health::check,
             admission: URGENT,
-            checks: [],
+            checks: [Voter],
+            audit: subject::inspection,
+            json: [],
+        }
+        Unary "List" {
+            request: healthpb::HealthListRequest,
+            handler: health::list,
+            admission: URGENT,
+            checks: [Voter],
             audit: subject::inspection,
             json: [],
         }

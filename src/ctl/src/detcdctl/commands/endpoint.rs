@@ -10,7 +10,8 @@ use crate::detcdctl::output::fields::Fields;
 use crate::detcdctl::output::{Format, json};
 use crate::help::examples;
 use clap::{Args, Subcommand};
-use detcd_client::{Client, ConfigError, Rpc};
+use detcd_client::{Client, ConfigError, Rpc, WireError};
+use detcd_proto::Error::NotSupportedForLearner;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, HashKvRequest, MemberListRequest,
@@ -69,13 +70,34 @@ pub(crate) enum Alarm {
     },
 }
 
+/// An endpoint to query.
+struct Target {
+    address: String,
+    /// Whether `--cluster` selected it. Otherwise the user asked for this very endpoint.
+    is_listed: bool,
+}
+
+impl Target {
+    /// Whether to leave this endpoint out because it is a learner, which rejects most requests and
+    /// all logins. Tells the user if so.
+    fn is_skipped_after(&self, failure: &Failure) -> bool {
+        let is_skipped = self.is_listed
+            && matches!(failure.cause, Cause::Server(WireError::Api(NotSupportedForLearner)));
+        if is_skipped {
+            eprintln!("Skipped endpoint {}: a learner does not serve this request", self.address);
+        }
+        is_skipped
+    }
+}
+
 /// The endpoints to query: `--endpoints`, or every member with `--cluster`.
-async fn addresses(cluster: bool, options: &Options) -> Result<Vec<String>> {
+async fn targets(cluster: bool, options: &Options) -> Result<Vec<Target>> {
     if options.client.endpoints.is_empty() {
         return Err(Failure::of(ConfigError::NoEndpoint).because(Cause::Usage));
     }
+    let to_target = |address| Target { address, is_listed: cluster };
     if !cluster {
-        return Ok(options.client.endpoints.clone());
+        return Ok(options.client.endpoints.iter().cloned().map(to_target).collect());
     }
 
     // The read is not linearizable, so that it also works without a leader.
@@ -84,16 +106,16 @@ async fn addresses(cluster: bool, options: &Options) -> Result<Vec<String>> {
         Failure::from(error)
             .with_context("failed to fetch endpoints from etcd cluster member list: {}")
     })?;
-    Ok(listed.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+    Ok(listed.members.into_iter().flat_map(|member| member.client_ur_ls).map(to_target).collect())
 }
 
 pub(crate) async fn endpoint(args: Endpoint, options: &Options) -> Result<()> {
     options.output.reject(&[Format::Protobuf])?;
-    let addresses = addresses(args.cluster, options).await?;
+    let targets = targets(args.cluster, options).await?;
     match args.query {
-        Query::Health => health(&addresses, options).await,
-        Query::Status => status(&addresses, options).await,
-        Query::Hashkv { rev } => hash(rev, &addresses, options).await,
+        Query::Health => health(&targets, options).await,
+        Query::Status => status(&targets, options).await,
+        Query::Hashkv { rev } => hash(rev, &targets, options).await,
     }
 }
 
@@ -151,8 +173,14 @@ impl Health {
     }
 }
 
-async fn health(addresses: &[String], options: &Options) -> Result<()> {
-    let all = join_all(addresses.iter().map(|address| health_of(address, options))).await;
+async fn health(targets: &[Target], options: &Options) -> Result<()> {
+    let checks = targets.iter().map(|target| health_of(&target.address, options));
+    let mut all = Vec::new();
+    for (target, health) in targets.iter().zip(join_all(checks).await) {
+        if !health.failure.as_ref().is_some_and(|failure| target.is_skipped_after(failure)) {
+            all.push(health);
+        }
+    }
 
     match options.output.format {
         Format::Json => println!("{}", json::list(all.iter().map(Health::to_json))),
@@ -231,7 +259,7 @@ async fn check_alarms(client: &mut Client) -> Result<()> {
 /// Sends the request to each member, and prints an error for those that fail. Returns the responses
 /// with their addresses, and the last failure, whose cause lists all failed members.
 async fn query_each<R: Rpc>(
-    addresses: &[String],
+    targets: &[Target],
     options: &Options,
     what: &str,
     request: R,
@@ -239,9 +267,11 @@ async fn query_each<R: Rpc>(
     let mut responses = Vec::new();
     let mut failed = Vec::new();
     let mut last_failure = None;
-    for address in addresses {
+    for target in targets {
+        let address = &target.address;
         match call_at(address, options, request.clone()).await {
             Ok(response) => responses.push((address.clone(), response)),
+            Err(failure) if target.is_skipped_after(&failure) => {}
             Err(failure) => {
                 eprintln!("Failed to get the {what} of endpoint {address} ({})", failure.text);
                 let cause = failure.cause.clone();
@@ -274,8 +304,8 @@ async fn call_at<R: Rpc>(address: &str, options: &Options, request: R) -> Result
     Ok(options.connect_to(address).await?.call(request).await?)
 }
 
-async fn status(addresses: &[String], options: &Options) -> Result<()> {
-    let (responses, failure) = query_each(addresses, options, "status", StatusRequest {}).await;
+async fn status(targets: &[Target], options: &Options) -> Result<()> {
+    let (responses, failure) = query_each(targets, options, "status", StatusRequest {}).await;
 
     let rows: Vec<Vec<String>> = responses.iter().map(status_row).collect();
     match options.output.format {
@@ -365,9 +395,9 @@ fn status_fields(fields: &mut Fields, address: &str, status: &StatusResponse) {
     fields.end();
 }
 
-async fn hash(revision: i64, addresses: &[String], options: &Options) -> Result<()> {
+async fn hash(revision: i64, targets: &[Target], options: &Options) -> Result<()> {
     let (responses, failure) =
-        query_each(addresses, options, "hash", HashKvRequest { revision }).await;
+        query_each(targets, options, "hash", HashKvRequest { revision }).await;
 
     let mut rows = Vec::new();
     for (address, response) in &responses {
@@ -398,12 +428,14 @@ async fn hash(revision: i64, addresses: &[String], options: &Options) -> Result<
 
 pub(crate) async fn defrag(args: Defrag, options: &Options) -> Result<()> {
     let mut failed = Vec::new();
-    for address in addresses(args.cluster, options).await? {
+    for target in targets(args.cluster, options).await? {
+        let address = target.address.clone();
         let started_at = Instant::now();
         let asked = call_at(&address, options, DefragmentRequest {}).await;
         let took = duration(started_at.elapsed());
         match asked {
             Ok(_) => println!("Finished defragmenting etcd member[{address}]. took {took}"),
+            Err(failure) if target.is_skipped_after(&failure) => {}
             Err(failure) => {
                 let text = failure.text;
                 eprintln!("Failed to defragment etcd member[{address}]. took {took}. ({text})");
