@@ -89,7 +89,7 @@ pub enum Guarantee {
     /// Even if a majority has lost data, no repair deletes what is still readable.
     RepairKeepsData,
     /// A daemon exits promptly with status 0 after a shutdown signal. After a failure, it prints
-    /// the reason and exits with status 1.
+    /// the reason and exits with status 1, or with 6 after a halt or a safety refusal.
     CleanExit,
     /// No assertion fails, and no other panic occurs. This is not a promise to clients.
     NoPanic,

@@ -5,6 +5,7 @@
 //! The server's tasks share one thread, as they do in the simulator. On machines with more than two
 //! cores, additional threads serve clients ([`http::Threads`]).
 
+mod failure;
 mod host;
 mod log_format;
 mod logs;
@@ -28,9 +29,9 @@ use detcd_server::{
     Handle, Server, ServerConfig, StartError, StopReason, check_supported, empty_member,
     find_cluster,
 };
+use failure::DaemonError;
 use futures::future::{BoxFuture, LocalBoxFuture, OptionFuture};
 use scaling::Scaling;
-use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -79,8 +80,9 @@ pub fn run<'a>(
 }
 
 impl Exit {
-    /// Writes the final output and returns the exit code: 2 for a usage error and 1 for any other
-    /// failure. This may block, so call it after the runtime has stopped.
+    /// Writes the final output and returns the exit code: 2 for a usage error, 6 for a
+    /// safety refusal or a halt, and 1 for any other failure. This may block, so call it after the
+    /// runtime has stopped.
     pub fn report(self, host: &dyn Host) -> u8 {
         let (code, reason) = match self.0 {
             ExitReason::Printed(text) => return u8::from(host.print(&text).is_err()),
@@ -92,10 +94,10 @@ impl Exit {
                 host.flush(&logs);
                 return 0;
             }
-            ExitReason::Ran(logs, Err(DaemonError { level, reason })) => {
+            ExitReason::Ran(logs, Err(DaemonError { code, level, reason })) => {
                 logs.push_last(level, &reason);
                 host.flush(&logs);
-                (1, reason)
+                (code, reason)
             }
         };
         host.print_last(&format!("detcd: {reason}"));
@@ -272,27 +274,6 @@ async fn start(
     Server::start(config, env).await
 }
 
-/// Why the daemon is exiting, and the level at which to log it.
-struct DaemonError {
-    level: &'static str,
-    reason: String,
-}
-
-impl DaemonError {
-    fn fatal(reason: impl Display) -> DaemonError {
-        DaemonError { level: "fatal", reason: reason.to_string() }
-    }
-}
-
-impl From<StartError> for DaemonError {
-    /// Errors that leave the data intact are logged at `error` level, because Bitnami's image
-    /// deletes the data directory after a `fatal` line.
-    fn from(error: StartError) -> DaemonError {
-        let level = if error.is_data_intact() { "error" } else { "fatal" };
-        DaemonError { level, reason: error.to_string() }
-    }
-}
-
 /// Logs the settings most useful for diagnosing incidents, under their flag names.
 fn log_settings(config: &Config, version: &str) {
     let mut initial_members = Vec::new();
@@ -407,7 +388,7 @@ async fn run_until_signal(
             DaemonError::fatal(format!("cannot move the removed member's data: {error}"))
         })?;
     }
-    reason.map_or(Ok(()), exit_status)
+    reason.map_or(Ok(()), failure::after_stop)
 }
 
 /// Starts the flight recorder in the data directory, unless it is turned off, and adds it to `env`.
@@ -435,20 +416,6 @@ fn observe(flight: &Recording, server: &Server) -> Arc<dyn Observe> {
     let observer: Arc<dyn Observe> = Arc::new(stall_monitor::ServerObserver(server.handle()));
     flight.recorder.observe(&observer);
     observer
-}
-
-/// The exit status for a server that has stopped by itself.
-fn exit_status(reason: StopReason) -> Result<(), DaemonError> {
-    match reason {
-        StopReason::Requested => Ok(()),
-        StopReason::Removed => {
-            tracing::warn!("the member has been permanently removed from the cluster");
-            Ok(())
-        }
-        StopReason::Disk(reason) => Err(DaemonError::fatal(reason)),
-        // The data directory may hold the only copy of some writes, so scripts must not delete it.
-        StopReason::Failed(reason) => Err(DaemonError { level: "error", reason }),
-    }
 }
 
 /// The tasks that serve all ports. What they serve depends on the state of the member.

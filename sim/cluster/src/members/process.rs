@@ -86,6 +86,8 @@ pub struct SlotState {
     pub has_exited: bool,
     /// Why the current process's server failed to start, if it did.
     start_error: Option<StopKind>,
+    /// Whether that error is a safety refusal, after which a supervisor must not restart it.
+    has_refused_to_start: bool,
     /// The member listens for peers on `SECOND_PEER_PORT` instead of its original port.
     pub(super) has_moved: bool,
     /// The member's flags advertise `SECOND_PEER_PORT` instead of its original URLs.
@@ -144,8 +146,10 @@ impl From<&StopReason> for StopKind {
         match reason {
             StopReason::Requested => StopKind::Requested,
             StopReason::Removed => StopKind::Removed,
-            StopReason::Failed(text) if text.starts_with(LOST_ENTRIES) => StopKind::Damage,
-            StopReason::Disk(_) | StopReason::Failed(_) => StopKind::Failure,
+            StopReason::Halted(text) if text.starts_with(LOST_ENTRIES) => StopKind::Damage,
+            StopReason::Disk(_) | StopReason::Failed(_) | StopReason::Halted(_) => {
+                StopKind::Failure
+            }
         }
     }
 }
@@ -266,8 +270,13 @@ impl Slot {
         machine.outputs = self.outputs.clone();
 
         let slot = self.clone();
-        machine.on_start_error =
-            Box::new(move |error| slot.state().start_error = Some(error.into()));
+        machine.on_start_error = Box::new(move |error| {
+            use StartError::{Config, Halted, Removed, SeveralClusters};
+            let mut state = slot.state();
+            state.start_error = Some(error.into());
+            state.has_refused_to_start =
+                matches!(error, Config(_) | Halted(_) | Removed(_) | SeveralClusters(_));
+        });
 
         let slot = self.clone();
         machine.serve_peers = Box::new(move |server| {
@@ -294,6 +303,7 @@ impl Slot {
             state.boots += 1;
             state.has_exited = false;
             state.start_error = None;
+            state.has_refused_to_start = false;
             state.counters = self.disk.counters();
             state.boots
         };
@@ -321,10 +331,16 @@ impl Slot {
             None => self.state().is_terminated && text.is_empty(),
         };
 
-        // An orderly exit has code 0 and is silent. Any other has code 1 and prints its reason.
+        // An orderly exit has code 0 and is silent. Any other prints its reason, and has code 6
+        // after a halt or a safety refusal, and otherwise code 1.
+        let has_halted = matches!(stopped, Some(Some(StopReason::Halted(_))));
+        let failure_code = if has_halted || self.state().has_refused_to_start { 6 } else { 1 };
         self.event_log.mark_exercised(Guarantee::CleanExit);
-        let is_correct =
-            if is_orderly { code == 0 && text.is_empty() } else { code == 1 && !text.is_empty() };
+        let is_correct = if is_orderly {
+            code == 0 && text.is_empty()
+        } else {
+            code == failure_code && !text.is_empty()
+        };
         if !is_correct {
             let text = format!("m{member} exits with {code} and {text:?} after {stopped:?}");
             self.event_log.fail(Guarantee::CleanExit, text);

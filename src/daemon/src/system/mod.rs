@@ -8,6 +8,7 @@ mod machine;
 mod memory;
 mod outputs;
 mod signals;
+mod supervisor;
 
 use crate::{Host, HostError, Logs, Ports, run};
 use detcd_config::auth_token::AuthToken;
@@ -226,7 +227,7 @@ impl Host for System {
 
     fn notify_supervisor(&self) {
         // The call blocks if the supervisor's socket is full, so it runs on the blocking pool.
-        tokio::spawn(detcd_env::spawn_blocking(notify_supervisor));
+        tokio::spawn(detcd_env::spawn_blocking(supervisor::notify_ready));
     }
 
     fn client_command(&self) -> String {
@@ -326,13 +327,6 @@ fn connection_threads(config: &Config, clock: &Arc<dyn Clock>) -> Option<Arc<Thr
             tracing::warn!(%error, count, "cannot start connection threads; using the main thread");
             None
         }
-    }
-}
-
-/// Tells systemd that the server is ready, if systemd has started it with `Type=notify`.
-fn notify_supervisor() {
-    if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-        tracing::warn!(%error, "failed to send readiness notification to the supervisor");
     }
 }
 

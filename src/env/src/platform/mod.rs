@@ -19,6 +19,7 @@ use std::ffi::{CStr, c_int};
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::BorrowedFd;
+use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -108,6 +109,12 @@ pub trait Platform: Send + Sync {
     /// # Errors
     /// The portable fallback returns `Unsupported`.
     fn journal_socket(&self) -> io::Result<&'static Path>;
+
+    /// The address of a Unix socket in Linux's abstract namespace.
+    ///
+    /// # Errors
+    /// Fails if the name is too long. The portable fallback returns `Unsupported`.
+    fn abstract_socket(&self, name: &[u8]) -> io::Result<SocketAddr>;
 }
 
 /// The process's resource usage. Values that the system does not report are `None` or 0.

@@ -8,6 +8,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::os::unix::fs::FileExt;
+use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -102,6 +103,10 @@ impl Platform for Portable {
 
     fn process_dir(&self, _: &str) -> io::Result<PathBuf> {
         Err(io::Error::new(io::ErrorKind::Unsupported, "reading another process needs Linux"))
+    }
+
+    fn abstract_socket(&self, _: &[u8]) -> io::Result<SocketAddr> {
+        Err(io::Error::new(io::ErrorKind::Unsupported, "an abstract socket needs Linux"))
     }
 
     fn journal_socket(&self) -> io::Result<&'static Path> {

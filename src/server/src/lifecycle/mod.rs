@@ -22,8 +22,12 @@ pub enum StopReason {
     Removed,
     /// The disk failed. Writes that were not acknowledged may be lost; acknowledged writes are not.
     Disk(String),
-    /// This member's log can't be trusted or applied. The message gives the cause and the remedy.
+    /// This member can't apply its log, for lack of memory or because it needs a newer release. The
+    /// message gives the cause and the remedy.
     Failed(String),
+    /// This member's data can't be trusted, or another process has superseded it, so it must not be
+    /// restarted automatically. The message gives the cause and the remedy.
+    Halted(String),
 }
 
 /// The state of this member, and whether it has stopped.

@@ -46,7 +46,7 @@ impl Violations {
             tracing::error!(%error, "cannot write {path}: do not start this member again");
         }
         self.context.clock.sleep(self.context.settings.election_timeout).await;
-        self.lifecycle.stop(StopReason::Failed(text));
+        self.lifecycle.stop(StopReason::Halted(text));
     }
 
     /// Describes the cause and the remedy.

@@ -90,7 +90,7 @@ impl CopyDetector {
 
     fn stop_superseded(&self, reason: String) {
         self.is_superseded.set(true);
-        self.lifecycle.stop(StopReason::Failed(reason));
+        self.lifecycle.stop(StopReason::Halted(reason));
     }
 
     /// Completes when the process at this member's listed peer URLs supersedes this one.

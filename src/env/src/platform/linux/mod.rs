@@ -11,7 +11,9 @@ use std::ffi::c_int;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSliceMut};
 use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -140,6 +142,10 @@ impl Platform for Linux {
 
     fn process_dir(&self, pid: &str) -> io::Result<PathBuf> {
         Ok(Path::new("/proc").join(pid))
+    }
+
+    fn abstract_socket(&self, name: &[u8]) -> io::Result<SocketAddr> {
+        SocketAddr::from_abstract_name(name)
     }
 
     fn journal_socket(&self) -> io::Result<&'static Path> {
