@@ -2,16 +2,19 @@
 //! (`docs/reference/member-states.md`).
 
 use crate::binary;
-use crate::support::client::{channel, keys_with_prefix, with_timeout};
+use crate::support::client::{channel, get_request, host, keys_with_prefix, with_timeout};
 use crate::support::client::{kv, leader, put, put_request, status};
 use crate::support::members::{add_member, start_three_members, wait_for_state};
 use crate::support::timeouts::TIMEOUT;
 use detcd_proto::etcdserverpb as pb;
 use futures::StreamExt;
-use harness::{Cluster, faults, http, metrics, scratch_dir};
+use harness::{Cluster, faults, grpc, http, http2, metrics, scratch_dir};
 use pb::watch_client::WatchClient;
+use prost::Message;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 use tonic::Code;
 
 /// kubeadm starts every member with this flag.
@@ -140,6 +143,51 @@ async fn graceful_shutdown_completes_all_accepted_writes() {
     }
 }
 
+/// The whole response fits in the socket buffers, so the member has sent it long before the client
+/// has read it. Like a gRPC library, the client sends window updates as it reads.
+#[tokio::test]
+async fn graceful_shutdown_waits_for_a_client_that_reads_slowly() {
+    use http2::{DATA, END_HEADERS, END_STREAM, HEADERS, WINDOW_UPDATE, frame};
+    const VALUE_BYTES: usize = 1_000_000;
+    const BYTES_PER_MILLISECOND: usize = 300;
+    const STREAM_WINDOW_16_MIB: &[u8] = &[0, 4, 1, 0, 0, 0];
+
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
+    let url = cluster.members[0].client_url.clone();
+    put(&url, "key", &"v".repeat(VALUE_BYTES)).await.unwrap();
+
+    let window_update = |bytes: usize| frame(WINDOW_UPDATE, 0, 0, &(bytes as u32).to_be_bytes());
+    let request = [
+        http2::preface_with(STREAM_WINDOW_16_MIB),
+        window_update(16 << 20),
+        frame(HEADERS, END_HEADERS, 1, &http2::grpc_headers("/etcdserverpb.KV/Range")),
+        frame(DATA, END_STREAM, 1, &grpc::message(&get_request("key").encode_to_vec())),
+    ];
+    let mut socket = TcpStream::connect(host(&url)).await.unwrap();
+    socket.write_all(&request.concat()).await.unwrap();
+    let mut received = http2::read_frame_of(&mut socket, DATA).await.unwrap().len();
+    cluster.terminate(0).unwrap();
+
+    loop {
+        let next = http2::read_frame(&mut socket).await;
+        let next = next.unwrap_or_else(|error| panic!("{error} after {received} bytes"));
+        if next.kind == HEADERS && next.flags & END_STREAM != 0 {
+            break;
+        }
+        if next.kind == DATA && !next.payload.is_empty() {
+            let bytes = next.payload.len();
+            received += bytes;
+            tokio::time::sleep(Duration::from_millis((bytes / BYTES_PER_MILLISECOND) as u64)).await;
+            let sent = socket.write_all(&window_update(bytes)).await;
+            sent.unwrap_or_else(|error| panic!("{error} after {received} bytes"));
+        }
+    }
+    assert!(received > VALUE_BYTES, "{received}");
+
+    drop(socket);
+    assert!(cluster.wait_exit(0, TIMEOUT).unwrap().expect("member should exit").success());
+}
+
 #[tokio::test]
 async fn rebootstrapped_member_halts_on_contact_with_the_original_cluster() {
     let mut cluster = Cluster::start(&binary(), 1, &[INITIAL_CORRUPT_CHECK]).unwrap();
@@ -168,7 +216,7 @@ async fn rebootstrapped_member_halts_on_contact_with_the_original_cluster() {
 
     let status = cluster.wait_exit(0, TIMEOUT).unwrap();
     let log = cluster.log(0).unwrap();
-    assert_eq!(status.and_then(|status| status.code()), Some(1), "{log}");
+    assert_eq!(status.and_then(|status| status.code()), Some(6), "{log}");
     assert!(log.contains("its log lists it as the only voter"), "{log}");
 
     cluster.wait_ready(1, TIMEOUT).expect("remaining members should serve");

@@ -18,7 +18,7 @@ use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 /// The maximum number of bytes that a connection reads before it yields to other tasks.
 const TURN_BYTES: Threshold = Threshold::new("driver/turn-bytes", 32 << 10, 256);
@@ -39,6 +39,8 @@ const BUSY_CALLS: Threshold = Threshold::new("driver/busy-calls", 32, 1);
 pub trait Calls {
     /// Called whenever bytes arrive from the client.
     fn on_bytes_received(&mut self);
+    /// Called whenever the socket has accepted `bytes` of output.
+    fn on_bytes_sent(&mut self, _bytes: usize) {}
     /// Completes when the connection may read. `was_busy` is whether its last read yielded many
     /// bytes or requests.
     fn poll_turn(&mut self, _was_busy: bool, _cx: &mut Context<'_>) -> Poll<()> {
@@ -62,6 +64,8 @@ pub struct Driver<S, C> {
     is_busy: bool,
     /// The read limit while the connection is busy, based on the size of its last requests.
     turn_bytes: usize,
+    /// Whether a graceful shutdown has sent all output, which the client may still be reading.
+    is_lingering: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
@@ -75,10 +79,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
             partial: Vec::new(),
             is_busy: false,
             turn_bytes: TURN_BYTES.get(),
+            is_lingering: false,
         }
     }
 
-    /// Runs until the connection closes.
+    /// Runs until the connection closes. After a graceful shutdown, that is when the client closes
+    /// it, so the caller must set a deadline.
     ///
     /// # Errors
     /// Returns any I/O error from the socket.
@@ -87,7 +93,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
 
         // Dropping the driver ends all streams, so let the handlers read the remaining data first.
         yield_now().await;
+        if self.is_lingering {
+            return self.discard_input().await;
+        }
         ended
+    }
+
+    /// Reads until the client closes the connection. A client sends window updates and pings while
+    /// it reads a response. A closed socket would reply with a TCP reset, which discards the rest
+    /// of that response.
+    async fn discard_input(&mut self) -> io::Result<()> {
+        let mut ignored = vec![0; BUSY_BYTES.get()];
+        while self.socket.read(&mut ignored).await? > 0 {
+            yield_now().await;
+        }
+        Ok(())
     }
 
     /// Runs one turn: reads a bounded amount, starts new requests and sends pending output.
@@ -116,13 +136,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
         if !session.output.is_empty() {
             session.last_output_bytes = session.output.len();
         }
+        let unsent_bytes = session.output.len();
         let is_sent = poll_send(&mut self.socket, &mut session.output, cx)?.is_ready();
+        if session.output.len() < unsent_bytes {
+            self.calls.on_bytes_sent(unsent_bytes - session.output.len());
+        }
 
         if ended.is_ready() {
             return ended;
         }
         if is_sent && session.is_done() {
-            return Pin::new(&mut self.socket).poll_shutdown(cx);
+            ready!(Pin::new(&mut self.socket).poll_shutdown(cx))?;
+            self.is_lingering = !session.is_disconnected();
+            return Poll::Ready(Ok(()));
         }
 
         // Run again if sending has made room for more work. An idle connection frees its buffer.

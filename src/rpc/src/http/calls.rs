@@ -29,6 +29,10 @@ const EVICTED: &str = "detcd: the request was canceled because the member is sho
 const HEAD_FACTOR: usize = 4;
 /// Shorter timeouts expire before the request can start. Clients send `1n` for an expired deadline.
 const TIMEOUT_MIN: Duration = Duration::from_micros(1);
+/// How long a slow client takes to read one byte, at 10 kB/s.
+const SLOW_READ_MICROS: u64 = 100;
+/// Limits the estimate of how long a client needs for its output, so that a burst is forgotten.
+const SLOW_READ_MAX: Duration = Duration::from_secs(60);
 
 /// The remote end of a connection.
 pub(crate) struct Client {
@@ -39,6 +43,8 @@ pub(crate) struct Client {
     pub(crate) is_secure: bool,
     /// When data was last received over HTTP/2.
     pub(crate) last_received: Signal<MonotonicTime>,
+    /// When even a slow client will have read everything that was sent over HTTP/2.
+    pub(crate) output_read_by: Signal<MonotonicTime>,
 }
 
 impl Client {
@@ -163,6 +169,13 @@ impl ClientCalls {
 impl Calls for ClientCalls {
     fn on_bytes_received(&mut self) {
         self.client.last_received.set(self.client.listener.clock.now());
+    }
+
+    fn on_bytes_sent(&mut self, bytes: usize) {
+        let now = self.client.listener.clock.now();
+        let time = Duration::from_micros(bytes as u64 * SLOW_READ_MICROS);
+        let read_by = &self.client.output_read_by;
+        read_by.set((read_by.get().max(now) + time).min(now + SLOW_READ_MAX));
     }
 
     /// Ready when the connection may read its socket again. If its last read was large

@@ -100,9 +100,14 @@ pub(crate) async fn serve(
     let stopping = Box::pin(until_stopping(listener.clone(), stopped.clone()));
     let stream = ChargedSocket::new(stream, permit.clone(), full_bytes, stopping);
 
-    let last_received = Signal::new(clock.now());
-    let client =
-        Arc::new(Client { listener, permit: permit.clone(), extensions, is_secure, last_received });
+    let client = Arc::new(Client {
+        listener,
+        permit: permit.clone(),
+        extensions,
+        is_secure,
+        last_received: Signal::new(clock.now()),
+        output_read_by: Signal::new(clock.now()),
+    });
     let ending = Shutdown { clock: &*clock, stopped };
 
     if is_http2 {
@@ -296,7 +301,7 @@ async fn serve_http2(stream: ChargedSocket, client: Arc<Client>, ending: &Shutdo
             }
         }
         () = close => {}
-        () = drain(&client.listener, &session, clock) => {}
+        () = drain(&client, &session, clock) => {}
         () = ping_timeout(&client, &session, clock) => tracing::debug!("keepalive ping timed out"),
     }
 }
@@ -311,8 +316,10 @@ impl<T> Drop for AbortOnDrop<T> {
 }
 
 /// Sends GOAWAY once the member stops serving. If the client keeps the connection open, this
-/// completes when its requests have finished or timed out.
-async fn drain(listener: &HttpListener, session: &Mutex<Session>, clock: &dyn Clock) {
+/// completes when its requests have finished or timed out, and it has had time to read the
+/// responses. An idle client that ignores the GOAWAY therefore does not delay shutdown for long.
+async fn drain(client: &Client, session: &Mutex<Session>, clock: &dyn Clock) {
+    let listener = &client.listener;
     match listener.closing().await {
         RequestPolicy::Drained => lock(session).begin_close(),
         RequestPolicy::Delayed | RequestPolicy::Served | RequestPolicy::Rejected => {
@@ -324,7 +331,9 @@ async fn drain(listener: &HttpListener, session: &Mutex<Session>, clock: &dyn Cl
 
     // After the request timeout, every accepted request has completed or timed out.
     let until = clock.now() + listener.settings.request_timeout() + DRAIN / 2;
-    while clock.now() < until && lock(session).open_streams() > 0 {
+    while clock.now() < until
+        && (lock(session).open_streams() > 0 || clock.now() < client.output_read_by.get())
+    {
         clock.sleep(DRAIN / 10).await;
     }
 
