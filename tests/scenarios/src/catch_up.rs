@@ -1,6 +1,6 @@
 //! A follower catches up from the log whenever the retained entries reach back far enough.
 
-use crate::support::put_keys;
+use crate::support::{incompressible, put_keys};
 use sim_scenario::*;
 
 /// Waits until m2 has caught up, and returns whether it needed a snapshot.
@@ -63,5 +63,32 @@ fn restarted_leader_catches_up_a_follower_without_a_snapshot() {
             cluster.restart(member);
         }
         assert!(!catches_up_from_a_snapshot(&cluster).await);
+    });
+}
+
+/// At 600 kbit/s, the 2 MB take 27 seconds.
+#[test]
+fn snapshot_over_a_slow_link_arrives_without_a_retry() {
+    let scenario = Scenario::new().flag("snapshot-count", 10).flag("snapshot-catchup-entries", 1);
+    scenario.run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        cluster.stop(2).await;
+        let client = cluster.client(0);
+        client.put("large/0", incompressible(0, 1_000_000)).await.unwrap();
+        client.put("large/1", incompressible(1, 1_000_000)).await.unwrap();
+        put_keys(&client, 100).await;
+        sleep(secs(10)).await;
+
+        cluster.inject(Fault::SlowLinks {
+            bytes_per_second: 75_000,
+            value_bytes: 1,
+            for_ms: 60_000,
+        });
+        let start = Instant::now();
+        cluster.restart(2);
+        eventually(secs(40), async || cluster.log(2).contains("snapshot installed")).await;
+
+        assert!(start.elapsed() > secs(25), "the link should be throttled");
+        assert!(!cluster.log(2).contains("snapshot transfer interrupted"));
     });
 }

@@ -25,6 +25,10 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tonic::Status;
 
+/// The maximum size of a chunk. The receiver sees progress only when a whole chunk has arrived, so
+/// even a slow link must carry one well within the receiver's timeout of a few seconds.
+const CHUNK_BYTES: usize = 32 << 10;
+
 /// Serves this member's checkpoints to peers.
 pub(crate) struct Snapshots {
     pub(crate) context: Arc<Context>,
@@ -136,6 +140,8 @@ struct Outgoing {
     stream: u64,
     /// The length of the manifest, followed by the manifest.
     head: Bytes,
+    /// The bytes at `offset` that have been read from disk, but not sent yet.
+    unsent: Bytes,
     offset: u64,
     total: u64,
     ended: bool,
@@ -189,6 +195,7 @@ impl Outgoing {
             to,
             stream,
             head: head.freeze(),
+            unsent: Bytes::new(),
             offset: offset.min(total),
             total,
             ended: false,
@@ -218,16 +225,19 @@ impl Outgoing {
             self.source.peers.transfers.finish(self.to, self.stream);
         }
 
-        let data = match self.read(&checkpoint).await {
-            Ok(data) => data,
-            Err(error) => {
-                self.ended = true;
-                self.source.report(&error);
-                return Some(Err(rejection(&error)));
-            }
-        };
-        self.throttle.pace(data.len(), &self.source.throttler).await;
+        if self.unsent.is_empty() {
+            self.unsent = match self.read(&checkpoint).await {
+                Ok(data) => data,
+                Err(error) => {
+                    self.ended = true;
+                    self.source.report(&error);
+                    return Some(Err(rejection(&error)));
+                }
+            };
+            self.throttle.pace(self.unsent.len(), &self.source.throttler).await;
+        }
 
+        let data = self.unsent.split_to(self.unsent.len().min(CHUNK_BYTES));
         let offset = self.offset;
         let crc32c = crc32c::crc32c(&data);
         self.offset += data.len() as u64;

@@ -5,7 +5,7 @@ use crate::data_file::{self, DataFile, DataFileMeta};
 use crate::directory::temporary_path;
 use crate::error::{IoContext, StorageError};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use detcd_env::{Disk, File, yield_now};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,6 +21,8 @@ pub struct DataFileReceiver {
     file: Arc<dyn File>,
     expected: DataFileMeta,
     received: u64,
+    /// The last bytes received. Chunks are small, so several are combined into one write.
+    unwritten: BytesMut,
     synced: u64,
 }
 
@@ -46,7 +48,8 @@ impl DataFileReceiver {
         let path = temporary_path(&*disk, dir, &data_file::file_name(expected.id)).await;
         let file = create_or_replace(&*disk, &path).await?;
         let dir = dir.to_path_buf();
-        Ok(DataFileReceiver { disk, dir, path, file, expected, received: 0, synced: 0 })
+        let unwritten = BytesMut::new();
+        Ok(DataFileReceiver { disk, dir, path, file, expected, received: 0, unwritten, synced: 0 })
     }
 
     /// The number of bytes received. After an interruption, the sender continues from here.
@@ -65,9 +68,15 @@ impl DataFileReceiver {
     ///
     /// Fails if the chunk can't be written or synced.
     pub async fn push(&mut self, piece: Bytes) -> Result<(), StorageError> {
-        let length = piece.len() as u64;
-        self.file.write(self.received, piece).await.context(&self.path, "writing")?;
-        self.received += length;
+        self.unwritten.extend_from_slice(&piece);
+        self.received += piece.len() as u64;
+        if self.unwritten.len() < CHUNK_BYTES.get() && self.received < self.expected.bytes {
+            return Ok(());
+        }
+
+        let bytes = self.unwritten.split().freeze();
+        let offset = self.received - bytes.len() as u64;
+        self.file.write(offset, bytes).await.context(&self.path, "writing")?;
         if self.received - self.synced >= SYNC_BYTES.get() as u64 {
             self.file.sync().await.context(&self.path, "writing")?;
             self.synced = self.received;
