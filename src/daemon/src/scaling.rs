@@ -7,7 +7,7 @@
 //! members may need it for a quorum. Scaling to zero only pauses the cluster and removes no
 //! members.
 
-use detcd_env::{Env, RateLimiter};
+use detcd_env::{Clock, Env, RateLimiter};
 use detcd_server::{
     Caller, Handle, MemberState, PeerProbe, ServerConfig, StatefulSet, StatefulSetError,
     StopReason, quorum_applied_removal,
@@ -17,6 +17,11 @@ use std::time::Duration;
 
 /// The interval between Kubernetes API requests.
 const INTERVAL: Duration = Duration::from_secs(3);
+/// How long a member that is shutting down retries a failed Kubernetes API request. It delays every
+/// restart while the API server is down, but a surplus pod that exits early can cost the quorum.
+const RETRY_TIME: Duration = Duration::from_secs(10);
+/// The delay between those attempts.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The interval between log lines about failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -127,26 +132,9 @@ impl Scaling {
     }
 
     /// Delays shutdown of a scaled-down pod, so that it stays up until the leader has removed it.
-    /// Returns immediately for any other pod.
+    /// For any other pod, returns as soon as Kubernetes has responded.
     pub(super) async fn delay_shutdown(&self) {
-        match self.is_scaled_away().await {
-            Ok(true) => {}
-            Ok(false) => return,
-            Err(cause) => {
-                tracing::warn!("{cause}");
-                return;
-            }
-        }
-
-        tracing::info!("StatefulSet was scaled down; waiting for the leader to remove this member");
-        // Keep waiting if Kubernetes can't be reached. Stop if the set is scaled up again.
-        while self.is_scaled_away().await.unwrap_or(true) {
-            self.env.clock.sleep(INTERVAL).await;
-        }
-    }
-
-    async fn is_scaled_away(&self) -> Result<bool, StatefulSetError> {
-        Ok(is_scaled_away(self.set.ordinal, self.set.replicas().await?))
+        await_scale_down(&self.set, &*self.env.clock).await;
     }
 
     /// Moves a removed, stopped member's data aside so that a new member can start in this pod. The
@@ -163,7 +151,45 @@ impl Scaling {
 
     /// Whether this pod is known to be within the StatefulSet's replica count.
     pub(super) async fn is_within_replica_count(&self) -> bool {
-        self.set.replicas().await.is_ok_and(|replicas| self.set.ordinal < replicas)
+        let replicas = replicas_with_retries(&self.set, &*self.env.clock).await;
+        replicas.is_ok_and(|replicas| self.set.ordinal < replicas)
+    }
+}
+
+/// Waits for as long as this pod is surplus.
+async fn await_scale_down(set: &StatefulSet, clock: &dyn Clock) {
+    // No replica count makes pod 0 surplus.
+    if set.ordinal == 0 {
+        return;
+    }
+    match replicas_with_retries(set, clock).await {
+        Ok(replicas) if is_scaled_away(set.ordinal, replicas) => {}
+        Ok(_) => return,
+        Err(cause) => {
+            tracing::warn!("{cause}");
+            return;
+        }
+    }
+
+    tracing::info!("StatefulSet was scaled down; waiting for the leader to remove this member");
+    // Keep waiting if Kubernetes can't be reached. Stop if the set is scaled up again.
+    while set.replicas().await.ok().is_none_or(|replicas| is_scaled_away(set.ordinal, replicas)) {
+        clock.sleep(INTERVAL).await;
+    }
+}
+
+/// Reads the replica count for a decision that is made only once, retrying for `RETRY_TIME`.
+async fn replicas_with_retries(
+    set: &StatefulSet,
+    clock: &dyn Clock,
+) -> Result<usize, StatefulSetError> {
+    let deadline = clock.now() + RETRY_TIME;
+    loop {
+        let replicas = set.replicas().await;
+        if replicas.is_ok() || clock.now() >= deadline {
+            return replicas;
+        }
+        clock.sleep(RETRY_PAUSE).await;
     }
 }
 
@@ -171,4 +197,76 @@ impl Scaling {
 /// it only pauses the cluster.
 fn is_scaled_away(ordinal: usize, replicas: usize) -> bool {
     replicas > 0 && ordinal >= replicas
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_env::{ManualClock, MonotonicTime};
+    use detcd_server::{Kubernetes, KubernetesError};
+    use futures::FutureExt;
+    use futures::future::BoxFuture;
+    use std::pin::pin;
+    use std::sync::Arc;
+
+    /// An API server that rejects all requests until `recovers_at`.
+    struct Overloaded {
+        clock: Arc<ManualClock>,
+        recovers_at: MonotonicTime,
+        replicas: usize,
+    }
+
+    impl std::fmt::Debug for Overloaded {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("Overloaded")
+        }
+    }
+
+    impl Kubernetes for Overloaded {
+        fn replicas<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<usize, KubernetesError>> {
+            Box::pin(async {
+                if self.clock.now() < self.recovers_at {
+                    return Err(KubernetesError::Rejected("Too many requests".into()));
+                }
+                Ok(self.replicas)
+            })
+        }
+
+        fn has_claim<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<bool, KubernetesError>> {
+            unreachable!("shutdown does not depend on claims")
+        }
+    }
+
+    /// For how many seconds a pod delays its shutdown, or `None` if it still does after a minute.
+    fn shutdown_delay(ordinal: usize, replicas: usize, outage_secs: u64) -> Option<u64> {
+        let clock = Arc::new(ManualClock::new());
+        let recovers_at = clock.now() + Duration::from_secs(outage_secs);
+        let api = Arc::new(Overloaded { clock: clock.clone(), recovers_at, replicas });
+        let pod = format!("db-{ordinal}");
+        let set = StatefulSet::new(&pod, &[format!("http://{pod}.db:2380")], api).unwrap();
+
+        let mut waiting = pin!(await_scale_down(&set, &*clock));
+        for seconds in 0..60 {
+            if waiting.as_mut().now_or_never().is_some() {
+                return Some(seconds);
+            }
+            clock.advance(Duration::from_secs(1));
+        }
+        None
+    }
+
+    #[test]
+    fn surplus_pod_awaits_its_removal_despite_a_brief_api_outage() {
+        for outage_secs in [0, 1, 9] {
+            assert_eq!(shutdown_delay(2, 1, outage_secs), None, "outage of {outage_secs} s");
+        }
+    }
+
+    #[test]
+    fn api_outage_delays_other_shutdowns_by_at_most_ten_seconds() {
+        assert_eq!(shutdown_delay(2, 3, 0), Some(0));
+        assert_eq!(shutdown_delay(2, 3, 4), Some(4));
+        assert_eq!(shutdown_delay(2, 3, 3600), Some(10));
+        assert_eq!(shutdown_delay(0, 3, 3600), Some(0));
+    }
 }

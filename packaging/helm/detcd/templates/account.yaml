@@ -1,5 +1,6 @@
 {{- $name := include "detcd.name" . }}
-# Members may read only their replica count and their PVCs.
+# Members may read only their StatefulSet and their PVCs. During a rolling upgrade or rollback, members of releases up to
+# 1.0.0-rc.2 read its scale subresource.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -12,7 +13,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "detcd.labels" . | nindent 4 }}
 rules:
-  - {apiGroups: [apps], resources: [statefulsets/scale], resourceNames: [{{ $name }}], verbs: [get]}
+  - {apiGroups: [apps], resources: [statefulsets, statefulsets/scale], resourceNames: [{{ $name }}], verbs: [get]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: {{ include "detcd.claims" . }}, verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -30,6 +30,13 @@ pub enum KubernetesError {
     /// The StatefulSet has this many replicas, which is implausible for a cluster.
     #[error("too many replicas: {0}")]
     TooManyReplicas(u64),
+    /// The StatefulSet numbers its pods from this ordinal, so its replica count does not tell which
+    /// of `SET-0`, `SET-1` and so on are surplus.
+    #[error(
+        "--statefulset needs pod ordinals that start at 0, but spec.ordinals.start is {0}. No \
+         member is added or removed until that field is unset"
+    )]
+    OrdinalsStart(u64),
 }
 
 /// Why this member can't work with its StatefulSet.
@@ -83,8 +90,8 @@ pub trait Kubernetes: Debug + Send + Sync {
     /// Reads the current `spec.replicas` of the StatefulSet `name`.
     ///
     /// # Errors
-    /// Fails if the request fails, the response is not the expected object, or the count is
-    /// implausibly high.
+    /// Fails if the request fails, the response is not the expected object, the count is
+    /// implausibly high, or the pod ordinals do not start at 0.
     fn replicas<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, KubernetesError>>;
 
     /// Checks whether the PersistentVolumeClaim `name` currently exists.
