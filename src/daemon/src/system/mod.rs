@@ -14,6 +14,7 @@ use crate::{Host, HostError, Logs, Ports, run};
 use detcd_config::auth_token::AuthToken;
 use detcd_config::log::{LogOutput, LogRotation};
 use detcd_config::settings::{Automation, Config};
+use detcd_config::yaml;
 use detcd_env::locks::Mutex;
 use detcd_env::log::{FileOutput, Lines, print_last};
 use detcd_env::recorder::NoRecorder;
@@ -106,7 +107,7 @@ impl Host for System {
     }
 
     fn read_file(&self, path: &str) -> io::Result<String> {
-        std::fs::read_to_string(path)
+        yaml::to_text(detcd_env::text::read_file(path, yaml::FILE_BYTES_MAX)?)
     }
 
     fn complete(&self, config: Config) -> Config {
@@ -186,7 +187,7 @@ impl Host for System {
                     Listener::bind_all(&clients, client_tls, for_clients, "clients").await?,
                 ),
                 probes: boxed(
-                    Listener::bind_all(probes, client_tls, for_clients, "metrics").await?,
+                    Listener::bind_all(probes, tls.probes.as_ref(), for_clients, "metrics").await?,
                 ),
                 dialer: Dialer::new(tls.dialer, Resolver::default()),
                 observes_process: true,
