@@ -37,7 +37,7 @@ pub(crate) async fn check_bootstrap(
     // If `--initial-advertise-peer-urls` has its default, the URLs in `--initial-cluster` apply.
     if advertised != ["http://localhost:2380"] {
         let checked = check_advertised(&config.name, &own, &advertised, &config.dialer.resolver);
-        checked.await.map_err(|error| StartError::Config(error.to_string()))?;
+        checked.await.map_err(|error| StartError::Settings(error.to_string()))?;
     }
 
     let peers = PeerProbe::of_settings(config, env, Some(metadata)).await;
@@ -217,5 +217,5 @@ fn already_bootstrapped(config: &ServerConfig, id: u64) -> StartError {
 }
 
 fn reject<T>(text: String) -> Result<T, StartError> {
-    Err(StartError::Config(text))
+    Err(StartError::Settings(text))
 }

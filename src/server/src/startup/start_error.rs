@@ -11,7 +11,10 @@ pub enum StartError {
     /// The data directory can't be read or written.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The configuration conflicts with the data or with the other members.
+    /// The settings are inconsistent, name a host that does not resolve, or need a newer release.
+    #[error("{0}")]
+    Settings(String),
+    /// The configuration conflicts with the data or with the other members, so starting is unsafe.
     #[error("{0}")]
     Config(String),
     /// A new member could not fetch the member list from any peer, for the given reasons.
@@ -73,6 +76,7 @@ impl StartError {
                     || matches!(error, Locked { .. } | NoSpace { .. } | UnfinishedRestore { .. })
             }
             StartError::Config(_)
+            | StartError::Settings(_)
             | StartError::DataLost(_)
             | StartError::NoMemberList(_)
             | StartError::OtherMemberList { .. }
