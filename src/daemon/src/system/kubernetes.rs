@@ -14,10 +14,10 @@ use std::{env, fmt, io};
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The size limit of the token and namespace files.
 const ACCOUNT_FILE_BYTES_MAX: u64 = 1 << 20;
-/// The request timeout. Every member shutdown waits for one request.
+/// The request timeout. A member that is shutting down waits for the response.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum response size. Real responses are much smaller.
-const BYTES_MAX: usize = 1 << 16;
+/// The maximum response size. A StatefulSet includes its pod template and annotations.
+const BYTES_MAX: usize = 4 << 20;
 
 /// An environment variable that is set in every pod is missing.
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +84,7 @@ impl ApiServer {
 
 impl Kubernetes for ApiServer {
     fn replicas<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, KubernetesError>> {
-        let path = format!("statefulsets/{name}/scale");
+        let path = format!("statefulsets/{name}");
         Box::pin(async move { replicas(&self.get("apis/apps/v1", &path).await?) })
     }
 
@@ -100,12 +100,16 @@ impl fmt::Debug for ApiServer {
     }
 }
 
-/// Reads the replica count from a Kubernetes `Scale` object, where a missing count means zero. Any
-/// other object is an error.
+/// Reads the replica count from a `StatefulSet` object. Its `Scale` subresource is not enough,
+/// because that omits the first ordinal.
 fn replicas(object: &Value) -> Result<usize, KubernetesError> {
-    if object["kind"] != "Scale" {
-        return Err(rejection(object, "Kubernetes API response is not a Scale object"));
+    if object["kind"] != "StatefulSet" {
+        return Err(rejection(object, "Kubernetes API response is not a StatefulSet"));
     }
+    if let Some(start @ 1..) = object["spec"]["ordinals"]["start"].as_u64() {
+        return Err(KubernetesError::OrdinalsStart(start));
+    }
+
     let count = object["spec"]["replicas"].as_u64().unwrap_or(0);
     u8::try_from(count).map(usize::from).map_err(|_| KubernetesError::TooManyReplicas(count))
 }
@@ -143,15 +147,23 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn replica_count_requires_a_scale_object() {
-        assert_eq!(replicas(&json!({"kind":"Scale","spec":{"replicas":3}})), Ok(3));
-        assert_eq!(replicas(&json!({"kind":"Scale","spec":{}})), Ok(0));
+    fn replica_count_requires_a_statefulset() {
+        assert_eq!(replicas(&json!({"kind":"StatefulSet","spec":{"replicas":3}})), Ok(3));
+        assert_eq!(replicas(&json!({"kind":"StatefulSet","spec":{}})), Ok(0));
         assert_eq!(
             replicas(&json!({"kind":"Status","message":"denied"})),
             Err(KubernetesError::Rejected("denied".into()))
         );
         assert!(replicas(&Value::Null).is_err());
-        assert!(replicas(&json!({"kind":"Scale","spec":{"replicas":i32::MAX}})).is_err());
+        assert!(replicas(&json!({"kind":"StatefulSet","spec":{"replicas":i32::MAX}})).is_err());
+    }
+
+    #[test]
+    fn statefulset_whose_ordinals_do_not_start_at_zero_is_rejected() {
+        let set =
+            |start| json!({"kind":"StatefulSet","spec":{"replicas":3,"ordinals":{"start":start}}});
+        assert_eq!(replicas(&set(0)), Ok(3));
+        assert_eq!(replicas(&set(1)), Err(KubernetesError::OrdinalsStart(1)));
     }
 
     #[test]
