@@ -65,6 +65,7 @@ async fn learner_is_healthy_but_not_ready() {
         ("/readyz/serializable_read", 200),
         ("/readyz/linearizable_read", 200),
         ("/readyz/non_learner", 503),
+        ("/readyz/non_learner?exclude=non_learner", 503),
     ] {
         let response = http::get_async(&learner, path).await;
         assert_eq!(response.status, status, "{path}: {}", response.body);

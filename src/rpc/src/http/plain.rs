@@ -68,7 +68,12 @@ pub(crate) async fn respond(pages: &Pages, port: Port, request: &Request<()>) ->
         Page::Variables => get(request, || reply(StatusCode::OK, JSON, variables(pages))),
         Page::Health | Page::Probe(..) if request.method() != Method::GET => not_allowed(),
         Page::Health => health(pages, &query).await,
-        Page::Probe(kind, checks) => probe(pages, kind, checks, &query).await,
+        Page::Probe(kind, checks) => {
+            // As in etcd, `exclude` has no effect on the path of a single check.
+            let is_whole_probe = request.uri().path().strip_prefix('/') == Some(kind);
+            let excluded = query.all("exclude").filter(|_| is_whole_probe).collect();
+            probe(pages, kind, checks, excluded, &query).await
+        }
         Page::Members => get(request, || reply(StatusCode::OK, JSON, members(pages))),
         Page::DowngradeEnabled => get(request, || {
             let is_enabled = pages.state.read().members.downgrade_target().is_some();
@@ -463,9 +468,9 @@ async fn probe(
     pages: &Pages,
     kind: &'static str,
     checks: &'static [Check],
+    excluded: Vec<String>,
     query: &Query<'_>,
 ) -> Response<Body> {
-    let excluded: Vec<String> = query.all("exclude").collect();
     let mut text = String::new();
     let mut unhealthy = false;
     for check in checks {
