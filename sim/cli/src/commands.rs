@@ -6,11 +6,12 @@ use crate::sweep::{Modes, Plans, Report, Sweep, VERSION, describe, verdict};
 use crate::trace_options::TraceOptions;
 use crate::what_if::{self, Change};
 use crate::{
-    histories, known_outages, recorded, run, scenario, score, summary, test_seeds, threads,
+    files, histories, known_outages, recorded, run, scenario, score, summary, test_seeds, threads,
     trace_checks,
 };
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, CommandFactory, FromArgMatches, Parser};
+use detcd_timeline::{PAGE_FILE, printable};
 use sim_fuzzers::raft;
 use sim_machine::random::SimRng;
 use sim_plan::Plan;
@@ -278,7 +279,10 @@ pub(crate) fn main() -> ExitCode {
     match execute(command.unwrap_or_else(|error| error.exit())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("{error:#}");
+            // A parse error quotes the offending line of the file.
+            for line in format!("{error:#}").lines() {
+                eprintln!("{}", printable(line));
+            }
             ExitCode::FAILURE
         }
     }
@@ -318,6 +322,11 @@ fn execute(command: Command) -> Result<()> {
         Command::Scenario(args) => scenario::run_command(&args)?,
         Command::Incidents => print!("{}", incident::list(Path::new(INCIDENTS))?),
         Command::Replay { source, page, seeds, mut changes, trace } => {
+            if let Some(page) = &page {
+                let inputs = Vec::from_iter(source.file.iter().map(PathBuf::from));
+                PAGE_FILE.check(Path::new(page), &inputs).with_context(|| page.clone())?;
+            }
+
             let incident = source.incident_with(&mut changes)?;
             if seeds.is_none() && changes.is_empty() {
                 return replay(&incident, page.as_deref(), &trace);
@@ -544,7 +553,7 @@ fn check_determinism(plan: &Plan) -> Result<()> {
 /// Checks that the seeds in `file`, whose lines are `SEED = "HASH"`, still have these trace hashes.
 /// With `REWRITE=1`, it updates the file instead of failing.
 fn check_trace_hashes(file: &str) -> Result<()> {
-    let text = std::fs::read_to_string(file).with_context(|| file.to_string())?;
+    let text = files::read_to_string(Path::new(file))?;
     let known: toml::Table = text.parse().with_context(|| file.to_string())?;
 
     // The seeds run backwards and then forwards. This finds state that leaks between runs.
@@ -630,6 +639,52 @@ mod tests {
         let line = "sim replay no-leader-partition --set members=5 --page mine.html";
         let error = execute(Command::parse_from(line.split(' '))).unwrap_err();
         assert!(error.to_string().starts_with("--page"), "{error}");
+    }
+
+    /// Runs `check` on a scratch file with `contents`.
+    fn with_file(name: &str, contents: &[u8], check: impl Fn(&str)) {
+        let path = std::env::temp_dir().join(format!("detcd-sim-{}-{name}", std::process::id()));
+        std::fs::write(&path, contents).unwrap();
+        check(path.to_str().unwrap());
+        std::fs::remove_file(path).unwrap();
+    }
+
+    #[test]
+    fn page_never_replaces_the_plan() {
+        for (plan, reason) in [("seed = 7\n", "not a timeline page"), ("", "also an input")] {
+            with_file("page.toml", plan.as_bytes(), |path| {
+                let command = Command::parse_from(["sim", "replay", path, "--page", path]);
+                let error = format!("{:#}", execute(command).unwrap_err());
+                assert!(error.contains(reason), "{error}");
+                assert_eq!(std::fs::read_to_string(path).unwrap(), plan);
+            });
+        }
+    }
+
+    #[test]
+    fn plans_and_recordings_may_be_utf16() {
+        let utf16 = |text: &str| Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+        with_file("utf16.toml", &utf16("\u{feff}seed = 7\r\n"), |path| {
+            assert_eq!(Incident::read(path).unwrap().plan.seed, 7);
+        });
+        with_file("utf16.jsonl", &utf16("\u{feff}{}\r\n"), |path| {
+            assert!(recorded::is_recording(Path::new(path)));
+        });
+    }
+
+    #[test]
+    fn unreadable_plans_are_rejected_with_their_cause() {
+        let cases: [(&[u8], &str); 3] = [
+            (&vec![b'\n'; 5 << 20], "exceeds the limit"),
+            (b"seed = 7\n# caf\xe9\n", "line 2 is not UTF-8"),
+            (b"# names: [\"a\", \n", "not a JSON array"),
+        ];
+        for (plan, cause) in cases {
+            with_file("unreadable.toml", plan, |path| {
+                let error = Incident::read(path).err().expect(cause).to_string();
+                assert!(error.contains(cause), "{error}");
+            });
+        }
     }
 
     #[test]

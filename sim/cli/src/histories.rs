@@ -2,9 +2,10 @@
 //! (`tests/external/porcupine`): what the clients saw in a run, and a falsified copy of it. Each
 //! file contains our own verdict.
 
-use crate::run;
 use crate::sweep::Plans;
+use crate::{files, run};
 use anyhow::anyhow;
+use detcd_env::OutputKind;
 use detcd_proto::etcdserverpb::compare::TargetUnion;
 use detcd_proto::etcdserverpb::{Compare, RangeResponse, RequestOp, request_op, response_op};
 use detcd_proto::mvccpb::KeyValue;
@@ -17,6 +18,13 @@ use sim_check::history::rejections::has_no_effect;
 use sim_check::history::{Call, History};
 use sim_machine::random::SimRng;
 use std::path::Path;
+
+const HISTORY_FILE: OutputKind = OutputKind {
+    name: "an exported history",
+    recognizes: |_, head| {
+        head.starts_with(b"{\"operations\":") || head.starts_with(b"{\"verdict\":")
+    },
+};
 
 /// Runs seeds and writes their histories into `dir`. Returns the number of files.
 ///
@@ -80,7 +88,7 @@ fn stale_response<'a>(calls: &'a [Call], read: &Call) -> Option<&'a Response> {
 fn save(path: &Path, verdict: &str, history: &History) -> anyhow::Result<()> {
     let operations: Vec<Value> = history.calls.iter().filter_map(operation).collect();
     let text = json!({ "verdict": verdict, "operations": operations }).to_string();
-    std::fs::write(path, text).map_err(|error| anyhow!("{}: {error}", path.display()))
+    Ok(files::write_output(HISTORY_FILE, path, &text)?)
 }
 
 /// A call as JSON. `None` if it is not a KV call, or has certainly neither read nor written.

@@ -8,7 +8,7 @@ use crate::trace_options::TraceOptions;
 use crate::{recorded, run, threads};
 use anyhow::{Context, Result, bail};
 use detcd_timeline::record::CallOutcome;
-use detcd_timeline::{Timeline, build_timeline, page, render_text};
+use detcd_timeline::{PAGE_FILE, Timeline, build_timeline, page, printable, render_text};
 use sim_check::coverage;
 use sim_check::guarantee::Violation;
 use sim_check::outcome::Outcome;
@@ -89,6 +89,9 @@ pub(crate) enum ReadIncidentError {
     /// The file with this path holds no valid plan.
     #[error("{0}: {1}")]
     Invalid(PathBuf, Box<InvalidPlan>),
+    /// The comment with the real member names is malformed.
+    #[error("{0}: the `# names:` line is not a JSON array of strings: {1}")]
+    Names(PathBuf, serde_json::Error),
     /// An entry of `required_coverage` is not the name of a coverage point.
     #[error("{path}: unknown coverage point `{point}` in `required_coverage`; {hint}")]
     UnknownPoint { path: PathBuf, point: String, hint: String },
@@ -141,7 +144,8 @@ impl Incident {
         check_point_names(path, &plan)?;
 
         let names = text.lines().find_map(|line| line.strip_prefix(recorded::NAMES_PREFIX));
-        let names = names.and_then(|names| serde_json::from_str(names).ok()).unwrap_or_default();
+        let names = serde_json::from_str(names.unwrap_or("[]"))
+            .map_err(|error| ReadIncidentError::Names(path.to_path_buf(), error))?;
 
         let stem = path.file_stem().map_or("incident".into(), |stem| stem.to_string_lossy());
         Ok(Incident { name: stem.into_owned(), description: parse_description(text), names, plan })
@@ -280,7 +284,8 @@ pub(crate) fn list(dir: &Path) -> Result<String> {
         text += &format!("{}:\n", Group::of(&group[0]).heading());
         for Incident { name, description, .. } in group {
             let title = description.as_ref().map_or("", |description| &description.title);
-            text += &format!("  {name:width$}  {title}\n");
+            text += &printable(&format!("  {name:width$}  {title}"));
+            text += "\n";
         }
         text += "\n";
     }
@@ -385,7 +390,7 @@ pub(crate) fn save_failure(plan: &Plan, violation: &Violation) -> Result<String>
 
 /// Writes a timeline as an HTML page.
 pub(crate) fn write_page(timeline: &Timeline, path: &Path) -> Result<(), FileError> {
-    files::write(path, page(timeline))
+    files::write_output(PAGE_FILE, path, &page(timeline))
 }
 
 /// Rejects a plan whose `required_coverage` names a coverage point that does not exist.

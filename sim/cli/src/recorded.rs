@@ -3,16 +3,19 @@
 use crate::run;
 use anyhow::{Context, Result};
 use detcd_env::RealDisk;
+use detcd_env::text::decode;
 use detcd_env::utc;
 use detcd_timeline::diagnosis::diagnose;
 use detcd_timeline::record::{EventKind, Record};
-use detcd_timeline::{Timeline, build_timeline, format_duration, merge, recording};
+use detcd_timeline::{Timeline, build_timeline, format_duration, merge, printable, recording};
 use futures::executor::block_on;
 use sim_check::expectation;
 use sim_plan::Plan;
 use sim_plan::replan::{SEEDS, replan};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// Prefix of the plan file line that lists the real names of m0, m1, etc. as a JSON array.
@@ -20,14 +23,22 @@ pub(crate) const NAMES_PREFIX: &str = "# names: ";
 
 /// Whether a path names recordings, and not a plan.
 pub(crate) fn is_recording(path: &Path) -> bool {
-    path.is_dir() || std::fs::read(path).is_ok_and(|bytes| bytes.starts_with(b"{"))
+    // A pipe can be read only once, so it must not be sampled.
+    if !path.is_file() {
+        return path.is_dir();
+    }
+
+    // A recording is JSON, and no TOML document begins with a brace.
+    let mut head = Vec::new();
+    let read = File::open(path).and_then(|file| decode(file).take(4096).read_to_end(&mut head));
+    read.is_ok() && head.trim_ascii_start().starts_with(b"{")
 }
 
 /// Returns an incident file: a comment on the replay's accuracy, and a plan that expects the
 /// replayed outage. `timeout_ms` is the timeout of the real clients, if known. Prints progress and
 /// warnings to stderr.
 pub(crate) fn plan_text(paths: &[PathBuf], timeout_ms: Option<u64>) -> Result<String> {
-    let observations = block_on(recording::read(&RealDisk::blocking(), paths, warn_of_torn_file))?;
+    let observations = block_on(recording::read(&RealDisk::blocking(), paths, warn_of_skipped))?;
     let diagnosis = diagnose(&observations);
     let timeline = build_timeline(&merge(&observations, &diagnosis));
 
@@ -43,12 +54,12 @@ pub(crate) fn plan_text(paths: &[PathBuf], timeout_ms: Option<u64>) -> Result<St
     let mut text = format!(
         "# A replay of the flight recordings of {}.\n# The plan begins at {}.\n\
          # Longest outage: {} ms recorded, {} ms replayed.\n",
-        names.join(", "),
+        printable(&names.join(", ")),
         utc(replan.from),
         replan.recorded / 1_000,
         replan.replayed / 1_000,
     );
-    for warning in &replan.warnings {
+    for warning in replan.warnings.iter().map(|warning| printable(&warning.to_string())) {
         eprintln!("WARNING: {warning}.");
         text += &format!("# WARNING: {warning}.\n");
     }
@@ -56,8 +67,8 @@ pub(crate) fn plan_text(paths: &[PathBuf], timeout_ms: Option<u64>) -> Result<St
     Ok(format!("{text}\n{NAMES_PREFIX}{names}\n{}", replan.plan.to_short_toml()))
 }
 
-fn warn_of_torn_file(file: &Path) {
-    eprintln!("skipping {}: its first line is truncated", file.display());
+fn warn_of_skipped(skipped: recording::Skipped) {
+    eprintln!("WARNING: {skipped}.");
 }
 
 fn simulate(plan: &Plan) -> Result<Record> {

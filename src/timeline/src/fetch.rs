@@ -3,7 +3,8 @@
 //! Fetching requires neither quorum nor authentication. The requests go through [`Network`], so the
 //! simulator scores the diagnosis on exactly what `detcdctl` gets.
 
-use crate::recording::{Incarnation, Observations, Recording, Unreached, WallMicros};
+use crate::recording::{Incarnation, Observations, Recording, SkipReason, Unreached, WallMicros};
+use crate::timeline::pluralize;
 use detcd_env::flight::line::{ListedMember, id_of};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all, select_all};
@@ -88,6 +89,8 @@ struct Response {
     ahead_us: i64,
     /// Request duration, which bounds the error in `ahead_us`.
     took_us: u64,
+    /// The number of lines that could not be read.
+    unread_count: u64,
 }
 
 /// Fetches the last `window` from `endpoints`, and from the other members that they list.
@@ -109,7 +112,11 @@ pub fn fetch<'a>(
         }
         fetched.notes.extend(align_clocks(&mut responses));
 
-        for Response { address, recording, .. } in responses {
+        for Response { address, recording, unread_count, .. } in responses {
+            if unread_count > 0 {
+                let lines = pluralize(unread_count, "unreadable line");
+                fetched.notes.push(format!("skipped {lines} of {}", printable_name(&recording)));
+            }
             fetched.addresses.insert(recording.writer.name.clone(), address);
             fetched.observations.add(recording);
         }
@@ -227,18 +234,32 @@ async fn fetch_from_member(
     let text = network.get(address, &path).await?;
     let received_at = network.now();
 
-    let recording = parse(address, &text)?.ok_or(FetchError::NotServed)?;
+    let mut unread_count = 0;
+    let recording = parse(address, &text, &mut unread_count)?.ok_or(FetchError::NotServed)?;
     let ahead_us = last_line(&recording) as i64 - received_at as i64;
     let took_us = received_at.saturating_sub(sent_at);
-    Ok(Response { address: address.to_string(), recording, ahead_us, took_us })
+    Ok(Response { address: address.to_string(), recording, ahead_us, took_us, unread_count })
 }
 
-/// Parses a fetched recording. Returns `None` if its first line is incomplete.
-fn parse(address: &str, text: &str) -> Result<Option<Recording>, FetchError> {
+/// Parses a fetched recording, and counts the lines that it skips. Returns `None` if its first line
+/// is incomplete.
+fn parse(
+    address: &str,
+    text: &str,
+    unread_count: &mut u64,
+) -> Result<Option<Recording>, FetchError> {
     let mut parsed = Observations::default();
-    parsed
-        .add_text(Path::new(address), text)
+    let skipped = parsed
+        .add_text(Path::new(address), text.as_bytes())
         .map_err(|error| FetchError::Other(error.to_string()))?;
+
+    *unread_count += match skipped {
+        Some(SkipReason::Lines(unread)) => unread.count,
+        Some(SkipReason::Torn | SkipReason::TooOld | SkipReason::Unreadable(_)) => {
+            text.lines().count() as u64
+        }
+        None => 0,
+    };
     Ok(parsed.recordings.pop())
 }
 
@@ -257,9 +278,9 @@ async fn add_files(
     response: &mut Response,
     window_us: u64,
 ) -> Option<String> {
-    let Response { address, recording, .. } = response;
+    let Response { address, recording, unread_count, .. } = response;
     let since = last_line(recording).saturating_sub(window_us);
-    let error = read_files(network, address, recording, since).await.err()?;
+    let error = read_files(network, address, recording, since, unread_count).await.err()?;
     let name = printable_name(recording);
     Some(format!(
         "cannot read the recording files of {name} ({error}), so older events may be missing"
@@ -272,6 +293,7 @@ async fn read_files(
     address: &str,
     recording: &mut Recording,
     since: WallMicros,
+    unread_count: &mut u64,
 ) -> Result<(), FetchError> {
     if covers_since(recording, since) {
         return Ok(());
@@ -291,7 +313,7 @@ async fn read_files(
             text += &lines;
         }
 
-        let Some(mut older) = parse(address, &text)? else { continue };
+        let Some(mut older) = parse(address, &text, unread_count)? else { continue };
         older.append(std::mem::take(recording));
         *recording = older;
 
@@ -415,7 +437,7 @@ mod tests {
         let response = |name: &str, ahead_us| {
             let writer = Writer { name: name.into(), ..Writer::default() };
             let recording = Recording { writer, ..Recording::default() };
-            Response { address: String::new(), recording, ahead_us, took_us: 0 }
+            Response { address: String::new(), recording, ahead_us, took_us: 0, unread_count: 0 }
         };
 
         let notes = align_clocks(&mut [response("m0", 0), response("ann's\x1b", 5_000_000)]);

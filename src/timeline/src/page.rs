@@ -1,6 +1,8 @@
 //! Draws the timeline as a single HTML page with its style, script and data.
 
 use crate::timeline::Timeline;
+use detcd_env::OutputKind;
+use std::path::Path;
 
 const FRAME: &str = include_str!("page.html");
 const STYLE: &str = include_str!("page.css");
@@ -11,6 +13,16 @@ const SCRIPT: [&str; 4] = [
     include_str!("page_messages.js"),
     include_str!("page_input.js"),
 ];
+
+/// An element that tells a timeline page from other HTML files.
+const MARKER: &[u8] = br#"<p id="verdict" role="status">"#;
+
+/// A file with the output of [`page`].
+pub const PAGE_FILE: OutputKind = OutputKind { name: "a timeline page", recognizes: is_page };
+
+fn is_page(_: &Path, head: &[u8]) -> bool {
+    head.starts_with(b"<!DOCTYPE html>") && head.windows(MARKER.len()).any(|part| part == MARKER)
+}
 
 /// Renders the timeline as HTML.
 pub fn page(timeline: &Timeline) -> String {

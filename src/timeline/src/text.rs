@@ -6,7 +6,6 @@ use crate::timeline::{
 };
 use detcd_env::utc;
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 /// How many times a repeated message about a member is printed. Further repeats are only counted.
 const REPEATS_MAX: usize = 3;
@@ -21,7 +20,8 @@ const OUTAGE_CAVEAT: &str = "(excludes writes that no member accepted, such as t
 /// Formats a timeline as text: its facts, its events in order, the periods without a leader, the
 /// outages, the outcomes of calls, and any broken guarantee.
 pub fn render_text(timeline: &Timeline) -> String {
-    let mut out = format!("# {}\n", timeline.title);
+    let mut out = String::new();
+    line(&mut out, format_args!("# {}", timeline.title));
     for (name, text) in &timeline.facts {
         fact(&mut out, name, text);
     }
@@ -39,8 +39,15 @@ pub fn render_text(timeline: &Timeline) -> String {
     out
 }
 
+/// Replaces control characters with spaces, so that text from a recording or a plan can neither
+/// start a new line nor inject terminal escapes.
+pub fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
 fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
-    writeln!(out, "{text}").expect("writing to a String cannot fail");
+    *out += &printable(&text.to_string());
+    out.push('\n');
 }
 
 /// Adds a `name: text` line to the heading. A long one continues on indented lines.
@@ -124,8 +131,6 @@ fn event_line(out: &mut String, timeline: &Timeline, at: Micros, source: &str, d
     let longest_name = timeline.members.iter().map(|lane| lane.name.len()).max().unwrap_or(0);
     let width = longest_name.max(NAME_COLUMNS);
     let at = format_time(timeline, at);
-    // Recordings are untrusted, so replace control characters to prevent terminal escape injection.
-    let description = description.replace(char::is_control, " ");
     line(out, format_args!("{at:>11}  {source:width$} {description}"));
 }
 
@@ -141,8 +146,7 @@ fn causes(out: &mut String, timeline: &Timeline) {
     for fault in &timeline.faults {
         let state = if fault.to >= timeline.end { "STILL OPEN" } else { "over" };
         let since = format_time(timeline, fault.from);
-        let text = fault.text().replace(char::is_control, " ");
-        line(out, format_args!("fault from {since}, {state}: {text}"));
+        line(out, format_args!("fault from {since}, {state}: {}", fault.text()));
     }
 }
 
@@ -179,7 +183,7 @@ fn outages(out: &mut String, timeline: &Timeline) {
         let since = format_time(timeline, *from);
         let until = if *to >= timeline.end { "the end".into() } else { format_time(timeline, *to) };
         let text = format!("outage of {duration}: {symptom} from {since} to {until}{explanation}");
-        line(out, format_args!("{}", text.replace(char::is_control, " ")));
+        line(out, format_args!("{text}"));
     }
 
     let is_real = timeline.wall_us.is_some();
@@ -245,7 +249,10 @@ fn errors(out: &mut String, timeline: &Timeline) {
 /// index.
 fn verdict(out: &mut String, timeline: &Timeline, violation: &ViolationMarker) {
     let at = format_time(timeline, violation.at);
-    line(out, format_args!("BROKEN at {at}: {}: {}", violation.guarantee, violation.description));
+    let text = format!("BROKEN at {at}: {}: {}", violation.guarantee, violation.description);
+    for part in text.lines() {
+        line(out, format_args!("{part}"));
+    }
 
     let mut durable = Vec::new();
     for lane in &timeline.members {

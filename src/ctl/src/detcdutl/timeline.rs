@@ -7,7 +7,7 @@ use clap::Args;
 use detcd_env::RealDisk;
 use detcd_timeline::diagnosis::diagnose;
 use detcd_timeline::recording::read;
-use detcd_timeline::{build_timeline, merge, page, render_text};
+use detcd_timeline::{PAGE_FILE, build_timeline, merge, page, printable, render_text};
 use std::io::{self, Write};
 use std::path::PathBuf;
 
@@ -33,16 +33,26 @@ pub(crate) struct Timeline {
 ///
 /// Fails with the path and the cause if a file can't be read or written.
 pub(crate) async fn run(args: &Timeline) -> Result<()> {
-    let observations = read(&RealDisk::blocking(), &args.recordings, |file| {
-        eprintln!("skipping {}: its first line is incomplete", file.display())
-    })
-    .await?;
+    if let Some(path) = &args.page {
+        PAGE_FILE.check(path, &args.recordings).map_err(|error| prefixed(path.display(), error))?;
+    }
+
+    // An error may contain a file name from a directory listing.
+    let observations =
+        read(&RealDisk::blocking(), &args.recordings, |skipped| eprintln!("Warning: {skipped}"))
+            .await
+            .map_err(|error| {
+                let text = printable(&error.to_string());
+                anyhow::Error::new(error).context(text)
+            })?;
     let timeline = build_timeline(&merge(&observations, &diagnose(&observations)));
 
     let mut text = render_text(&timeline);
     if let Some(path) = &args.page {
-        let display_path = path.display();
-        std::fs::write(path, page(&timeline)).map_err(|error| prefixed(&display_path, error))?;
+        let display_path = printable(&path.to_string_lossy());
+        PAGE_FILE
+            .write(path, &args.recordings, &page(&timeline))
+            .map_err(|error| prefixed(&display_path, error))?;
         text.push_str(&format!("page: {display_path}\n"));
     }
 

@@ -1,5 +1,7 @@
 //! Tests that the tools identify the cause of an ongoing outage in a real cluster.
 
+mod files;
+
 use crate::{WAIT, run, split_args, start, stdout_of};
 use anyhow::ensure;
 use harness::certificates::Certificates;

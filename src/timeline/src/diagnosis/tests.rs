@@ -118,7 +118,7 @@ fn observe(processes: impl IntoIterator<Item = Process>) -> Observations {
 
 fn parse(text: &str) -> Observations {
     let mut observations = Observations::default();
-    assert!(observations.add_text(Path::new("test"), text).unwrap());
+    assert!(observations.add_text(Path::new("test"), text.as_bytes()).unwrap().is_none());
     observations
 }
 

@@ -126,7 +126,8 @@ mod tests {
     fn render(lines: &[Value]) -> usize {
         let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
         let mut observations = Observations::default();
-        if !matches!(observations.add_text(Path::new("test"), &text), Ok(true)) {
+        let added = observations.add_text(Path::new("test"), text.as_bytes());
+        if added.is_err() || observations.recordings.is_empty() {
             return 0;
         }
 

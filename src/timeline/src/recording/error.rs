@@ -35,6 +35,14 @@ pub enum ReadError {
     /// This file was written by a version that is no longer supported.
     #[error("{0}: recorded by a version of detcd older than 0.6.0: use that version's tools")]
     TooOld(PathBuf),
+    /// This file and the earlier ones are too large together.
+    #[error("{path}: the recordings exceed the limit of {} MiB: pass fewer files", .limit >> 20)]
+    TooLarge {
+        /// The file.
+        path: PathBuf,
+        /// The limit in bytes.
+        limit: u64,
+    },
     /// Every file is empty, or has a torn first line.
     #[error("the recordings are empty")]
     Empty,

@@ -83,16 +83,17 @@ impl Recording {
     }
 
     /// Builds a recording from one file's lines. Returns `None` if the header is missing.
-    pub(super) fn of_segment(lines: &[Line]) -> Option<Recording> {
+    pub(super) fn of_segment(lines: Vec<Line>) -> Option<Recording> {
         let Line { kind: LineKind::Segment(writer), wall_us, mono_us } = lines.first()? else {
             return None;
         };
         let origin = wall_us.saturating_sub(*mono_us);
         let mut recording = Recording { writer: writer.clone(), ..Recording::default() };
 
-        let mut timed = Vec::new();
+        let started_us = writer.started_us;
+        let mut timed = Vec::with_capacity(lines.len());
         for Line { mono_us, kind, .. } in lines {
-            match kind {
+            match &kind {
                 LineKind::Start { member, .. } => recording.id = id_of(member),
                 LineKind::Members(membership) => {
                     recording.id = id_of(&membership.member);
@@ -100,12 +101,11 @@ impl Recording {
                 }
                 _ => {}
             }
-            timed.push(TimedLine { at: origin + mono_us, kind: kind.clone() });
+            timed.push(TimedLine { at: origin + mono_us, kind });
         }
 
         // Buffered events can predate the header.
         timed.sort_by_key(|line| line.at);
-        let started_us = writer.started_us;
         recording.incarnations.push(Incarnation { origin, started_us, lines: timed });
         Some(recording)
     }

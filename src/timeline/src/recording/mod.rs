@@ -7,36 +7,55 @@ mod bounds;
 mod error;
 mod lines;
 mod observations;
+mod skipped;
 
 pub use error::ReadError;
 pub use lines::{Incarnation, Recording, TimedLine, WallMicros};
 pub use observations::{Observations, Unreached};
+pub use skipped::{SkipReason, Skipped, UnreadLines};
 
-use detcd_env::Disk;
+use detcd_env::flight::line::{Line, LineKind};
+use detcd_env::{Disk, OutputKind, text};
 use std::io;
 use std::path::{Path, PathBuf};
+
+/// The maximum total size of the files for [`read`]. By default, a member keeps 16 MiB.
+pub const SIZE_BYTES_MAX: u64 = 256 << 20;
+
+/// A file with the output of [`Observations::to_text`].
+pub const SAVED_FILE: OutputKind = OutputKind { name: "a saved recording", recognizes: is_saved };
+
+/// A member's own files have the same format, so they are told apart by their directory.
+fn is_saved(path: &Path, head: &[u8]) -> bool {
+    let first = head.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    let first = str::from_utf8(first).ok().and_then(Line::from_text);
+    first.is_some_and(|line| matches!(line.kind, LineKind::Segment(_)))
+        && !path.parent().is_some_and(|dir| dir.ends_with("flight"))
+}
 
 /// Reads the recordings at `paths`.
 ///
 /// A path is a file, a flight directory, a data directory, or the parent of such directories. The
-/// files of one member must be given oldest first. A file whose first line is torn is skipped and
-/// passed to `on_torn`. Files that are too old are skipped if their directory also has newer ones,
-/// as it does for some hours after an upgrade.
+/// files of one member must be given oldest first. Everything that can't be read is passed to
+/// `on_skipped`. Files that are too old are skipped if their directory also has newer ones, as it
+/// does for some hours after an upgrade.
 ///
 /// # Errors
-/// A path is unreadable or holds no recording that this version understands.
+/// A path is unreadable or holds no recording that this version understands, or the files exceed
+/// [`SIZE_BYTES_MAX`].
 pub async fn read(
     disk: &dyn Disk,
     paths: &[PathBuf],
-    mut on_torn: impl FnMut(&Path),
+    mut on_skipped: impl FnMut(Skipped),
 ) -> Result<Observations, ReadError> {
     let mut observations = Observations::default();
+    let mut bytes_left = SIZE_BYTES_MAX;
     for path in paths {
         let mut files = files_of(disk, path)
             .await
             .map_err(|error| ReadError::Io { path: path.clone(), error })?;
         if files.is_empty() {
-            files = files_one_level_down(disk, path).await;
+            files = files_one_level_down(disk, path, &mut on_skipped).await;
         }
         if files.is_empty() {
             return Err(ReadError::NotFound(path.clone()));
@@ -44,14 +63,16 @@ pub async fn read(
 
         let mut too_old_count = 0;
         for file in &files {
-            let text = text_of(disk, file)
-                .await
-                .map_err(|error| ReadError::Io { path: file.clone(), error })?;
-            match observations.add_text(file, &text) {
-                Ok(true) => {}
-                Ok(false) => on_torn(file),
-                Err(ReadError::TooOld(_)) => too_old_count += 1,
-                Err(error) => return Err(error),
+            let text = text_of(disk, file, &mut bytes_left).await?;
+            let reason = match observations.add_text(file, &text) {
+                Err(ReadError::TooOld(_)) => {
+                    too_old_count += 1;
+                    Some(SkipReason::TooOld)
+                }
+                result => result?,
+            };
+            if let Some(reason) = reason {
+                on_skipped(Skipped { path: file.clone(), reason });
             }
         }
         if too_old_count == files.len() {
@@ -86,25 +107,36 @@ async fn files_of(disk: &dyn Disk, path: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// The recording files in the subdirectories of `dir`, such as the data directories that
-/// `local-cluster` creates. Unreadable subdirectories are skipped.
-async fn files_one_level_down(disk: &dyn Disk, dir: &Path) -> Vec<PathBuf> {
+/// `local-cluster` creates.
+async fn files_one_level_down(
+    disk: &dyn Disk,
+    dir: &Path,
+    on_skipped: &mut impl FnMut(Skipped),
+) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for name in disk.list(dir).await.unwrap_or_default() {
         let path = dir.join(name);
-        let is_directory = disk.list(&path).await.is_ok();
-        if is_directory {
-            files.extend(files_of(disk, &path).await.unwrap_or_default());
+        match files_of(disk, &path).await {
+            // A file next to the data directories, such as a log, is not a recording.
+            Ok(found) => files.extend(found.into_iter().filter(|file| *file != path)),
+            Err(error) => on_skipped(Skipped { path, reason: SkipReason::Unreadable(error) }),
         }
     }
     files
 }
 
-async fn text_of(disk: &dyn Disk, path: &Path) -> io::Result<String> {
-    let file = disk.open_to_read(path).await?;
-    let length = usize::try_from(file.len().await?).map_err(io::Error::other)?;
-    let mut bytes = vec![0; length];
-    file.read_at(0, &mut bytes).await?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+/// Reads a file, and subtracts its size from `bytes_left`.
+async fn text_of(disk: &dyn Disk, path: &Path, bytes_left: &mut u64) -> Result<Vec<u8>, ReadError> {
+    let with_path = |error| ReadError::Io { path: path.to_path_buf(), error };
+    let file = disk.open_to_read(path).await.map_err(with_path)?;
+    let length = file.len().await.map_err(with_path)?;
+    *bytes_left = bytes_left
+        .checked_sub(length)
+        .ok_or_else(|| ReadError::TooLarge { path: path.to_path_buf(), limit: SIZE_BYTES_MAX })?;
+
+    let mut bytes = vec![0; length as usize];
+    file.read_at(0, &mut bytes).await.map_err(with_path)?;
+    text::read(&bytes[..], SIZE_BYTES_MAX).map_err(with_path)
 }
 
 #[cfg(test)]

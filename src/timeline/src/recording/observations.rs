@@ -3,12 +3,17 @@
 use super::bounds::is_in_range;
 use super::error::ReadError;
 use super::lines::{Incarnation, Recording, WallMicros};
+use super::skipped::{SkipReason, UnreadLines};
 use detcd_env::flight::line::{FORMAT, Line, LineKind, ListedMember};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::path::Path;
+
+/// Longer lines are skipped. The longest real ones list the members, and take a few kilobytes.
+const LINE_BYTES_MAX: usize = 1 << 20;
+const HEADER_KIND: &[u8] = b"\"segment\"";
 
 /// The recordings of a cluster, and the members whose recordings could not be fetched.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -115,38 +120,61 @@ impl Observations {
         text
     }
 
-    /// Parses and adds the contents of a file. `path` is used in error messages. Returns false if
-    /// the file's first line is incomplete.
-    pub(crate) fn add_text(&mut self, path: &Path, text: &str) -> Result<bool, ReadError> {
-        let mut lines = Vec::new();
-        for text in text.lines() {
-            match Line::from_text(text) {
-                Some(line) if is_in_range(&line) => lines.push(line),
-                None if is_too_old(text) => return Err(ReadError::TooOld(path.to_path_buf())),
-                _ => self.unreached.extend(serde_json::from_str::<Unreached>(text)),
+    /// Parses and adds the contents of a file. `path` is used in error messages. Returns what was
+    /// left out, if anything.
+    pub(crate) fn add_text(
+        &mut self,
+        path: &Path,
+        text: &[u8],
+    ) -> Result<Option<SkipReason>, ReadError> {
+        let mut segments: Vec<Vec<Line>> = Vec::new();
+        let mut unread: Option<UnreadLines> = None;
+        let mut has_events = false;
+        // Events belong to the last header. After a damaged one, their member is unknown.
+        let mut has_header = false;
+        for (number, bytes) in (1..).zip(text.split(|byte| *byte == b'\n')) {
+            match parse_line(bytes) {
+                Parsed::Blank => continue,
+                Parsed::TooOld => return Err(ReadError::TooOld(path.to_path_buf())),
+                Parsed::Unreached(unreached) => {
+                    self.unreached.push(unreached);
+                    continue;
+                }
+                Parsed::Event(line) => {
+                    has_events = true;
+                    if matches!(line.kind, LineKind::Segment(_)) {
+                        segments.push(Vec::new());
+                        has_header = true;
+                    }
+                    if has_header && let Some(segment) = segments.last_mut() {
+                        segment.push(*line);
+                        continue;
+                    }
+                }
+                Parsed::DamagedHeader => has_header = false,
+                Parsed::Unreadable => {}
             }
+            unread.get_or_insert(UnreadLines { count: 0, first: number }).count += 1;
         }
 
         // A full disk or power failure can leave a file with binary garbage or without a complete
         // line.
-        if lines.is_empty()
-            && text.contains('\n')
-            && !text.contains(['\0', char::REPLACEMENT_CHARACTER])
-        {
+        let is_text = !text.contains(&0) && str::from_utf8(text).is_ok();
+        if !has_events && is_text && text.contains(&b'\n') {
             return Err(ReadError::NotARecording(path.to_path_buf()));
         }
+        if segments.is_empty() {
+            return Ok(Some(SkipReason::Torn));
+        }
 
-        let segments = lines.chunk_by(|_, next| !matches!(next.kind, LineKind::Segment(_)));
-        let mut has_header = false;
-        for recording in segments.filter_map(Recording::of_segment) {
+        for recording in segments.into_iter().filter_map(Recording::of_segment) {
             let format = recording.writer.format;
             if format > FORMAT {
                 return Err(ReadError::NewerFormat { path: path.to_path_buf(), format });
             }
             self.add(recording);
-            has_header = true;
         }
-        Ok(has_header)
+        Ok(unread.map(SkipReason::Lines))
     }
 
     pub(crate) fn add(&mut self, recording: Recording) {
@@ -165,6 +193,41 @@ impl Observations {
     fn incarnations(&self) -> impl Iterator<Item = &Incarnation> {
         self.recordings.iter().flat_map(|recording| &recording.incarnations)
     }
+}
+
+/// What one line of a file contains.
+enum Parsed {
+    Blank,
+    Event(Box<Line>),
+    Unreached(Unreached),
+    TooOld,
+    DamagedHeader,
+    Unreadable,
+}
+
+fn parse_line(bytes: &[u8]) -> Parsed {
+    if bytes.trim_ascii().is_empty() {
+        return Parsed::Blank;
+    }
+
+    // A JSON tree takes many times the memory of its text.
+    if bytes.len() <= LINE_BYTES_MAX
+        && let Ok(text) = str::from_utf8(bytes)
+    {
+        match Line::from_text(text) {
+            Some(line) if is_in_range(&line) => return Parsed::Event(Box::new(line)),
+            Some(_) => {}
+            None if is_too_old(text) => return Parsed::TooOld,
+            None => {
+                if let Ok(unreached) = serde_json::from_str(text) {
+                    return Parsed::Unreached(unreached);
+                }
+            }
+        }
+    }
+
+    let is_header = bytes.windows(HEADER_KIND.len()).any(|part| part == HEADER_KIND);
+    if is_header { Parsed::DamagedHeader } else { Parsed::Unreadable }
 }
 
 /// Whether this is a complete line from a version before 0.6.0. Those versions state the same

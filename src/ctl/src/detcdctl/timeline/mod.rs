@@ -15,10 +15,11 @@ use crate::local_error::prefixed;
 use clap::Args;
 use detcd_archive::RecoveryPoint;
 use detcd_client::Connector;
+use detcd_env::OutputKind;
 use detcd_timeline::diagnosis::diagnose;
 use detcd_timeline::fetch::{Depth, FetchError, Fetched, Network};
-use detcd_timeline::recording::WallMicros;
-use detcd_timeline::{build_timeline, merge, page, render_text};
+use detcd_timeline::recording::{SAVED_FILE, WallMicros};
+use detcd_timeline::{PAGE_FILE, build_timeline, merge, page, render_text};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -54,6 +55,7 @@ pub(crate) struct Timeline {
 }
 
 pub(crate) async fn timeline(args: Timeline, options: &Options) -> Result<()> {
+    check_outputs(&args)?;
     let [] =
         exactly(args.words, "timeline takes no arguments: use `detcdutl timeline` to read files")?;
     options.output.reject(&[Format::Json, Format::Table, Format::Fields, Format::Protobuf])?;
@@ -90,14 +92,14 @@ pub(crate) async fn timeline(args: Timeline, options: &Options) -> Result<()> {
     let timeline = build_timeline(&merge(&observations, &diagnose(&observations)));
     let mut text = render_text(&timeline);
     if let Some(path) = &args.page {
-        write(path, &page(&timeline))?;
-        text += &format!("page: {}\n", path.display());
+        write(PAGE_FILE, path, &page(&timeline))?;
+        text += &format!("page: {}\n", printable(&path.to_string_lossy()));
     }
     match &args.save {
         Some(path) if path == Path::new("-") => text = observations.to_text(),
         Some(path) => {
-            write(path, &observations.to_text())?;
-            text += &format!("recordings: {}\n", path.display());
+            write(SAVED_FILE, path, &observations.to_text())?;
+            text += &format!("recordings: {}\n", printable(&path.to_string_lossy()));
         }
         None => {}
     }
@@ -120,10 +122,10 @@ fn age(flag: &str, text: &str, now: WallMicros) -> Result<Duration> {
 /// Warns about missing recordings, and fails if there are none at all.
 fn check(fetched: &Fetched) -> Result<()> {
     for (address, error) in &fetched.failures {
-        eprintln!("Warning: no recording from {}: {error}", printable(address));
+        eprintln!("Warning: no recording from {}", printable(&format!("{address}: {error}")));
     }
     for note in &fetched.notes {
-        eprintln!("Warning: {note}");
+        eprintln!("Warning: {}", printable(note));
     }
     if !fetched.addresses.is_empty() {
         return Ok(());
@@ -135,6 +137,21 @@ fn check(fetched: &Fetched) -> Result<()> {
     Err(Failure::of(text).because(cause))
 }
 
-fn write(path: &Path, contents: &str) -> Result<()> {
-    Ok(std::fs::write(path, contents).map_err(|error| prefixed(path.display(), error))?)
+/// Checks both output paths up front, so that a mistake in one changes neither.
+fn check_outputs(args: &Timeline) -> Result<()> {
+    let save = args.save.as_deref().filter(|path| *path != Path::new("-"));
+    if save.is_some() && save == args.page.as_deref() {
+        return Err(Failure::usage("--page and --save name the same file"));
+    }
+
+    for (kind, path) in [(PAGE_FILE, args.page.as_deref()), (SAVED_FILE, save)] {
+        if let Some(path) = path {
+            kind.check(path, &[]).map_err(|error| prefixed(path.display(), error))?;
+        }
+    }
+    Ok(())
+}
+
+fn write(kind: OutputKind, path: &Path, contents: &str) -> Result<()> {
+    Ok(kind.write(path, &[], contents).map_err(|error| prefixed(path.display(), error))?)
 }

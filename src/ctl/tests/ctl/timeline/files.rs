@@ -1,0 +1,154 @@
+//! Tests how the timeline commands read recordings and write their output files.
+
+use crate::{run, start};
+use harness::{Output, Run, scratch_dir};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// A scratch directory with the recordings `m1.jsonl` and `m2.jsonl`, removed on drop.
+struct Recordings(PathBuf);
+
+impl Recordings {
+    fn new() -> Recordings {
+        let recordings = Recordings(scratch_dir("recordings").unwrap());
+        for name in ["m1", "m2"] {
+            recordings.write(&format!("{name}.jsonl"), recording(name));
+        }
+        recordings
+    }
+
+    fn write(&self, name: &str, contents: impl AsRef<[u8]>) {
+        fs::write(self.0.join(name), contents).unwrap();
+    }
+
+    fn timeline(&self, args: &[&str]) -> Output {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_detcdutl"));
+        command.current_dir(&self.0).arg("timeline").args(args).run()
+    }
+}
+
+impl Drop for Recordings {
+    fn drop(&mut self) {
+        fs::remove_dir_all(&self.0).ok();
+    }
+}
+
+/// A recording in which the member `name` starts and becomes the leader.
+fn recording(name: &str) -> String {
+    let events = [
+        format!(
+            "\"segment\",\"format\":1,\"name\":\"{name}\",\"members\":1,\"heartbeat_ms\":100,\
+             \"election_ms\":1000,\"started_us\":1"
+        ),
+        r#""start","member":"a","term":1,"last_index":3,"commit":3,"applied":3"#.to_string(),
+        r#""role","role":"leader","term":2,"leader":"a""#.to_string(),
+    ];
+    let lines = events.iter().enumerate().map(|(second, event)| {
+        format!(
+            "{{\"wall_us\":170000000{second}000000,\"mono_us\":{},\"kind\":{event}}}\n",
+            second * 1_000_000
+        )
+    });
+    lines.collect()
+}
+
+fn assert_fails(output: &Output, text: &str) {
+    assert!(!output.status.success() && output.stderr.contains(text), "{output}");
+}
+
+#[test]
+fn page_replaces_only_a_page() {
+    let dir = Recordings::new();
+    dir.write("index.html", "<!DOCTYPE html>\n<p>Someone else's page</p>\n");
+    for name in ["m1.jsonl", "m2.jsonl", "index.html"] {
+        let before = fs::read(dir.0.join(name)).unwrap();
+        assert_fails(&dir.timeline(&["--page", name, "m2.jsonl"]), "not a timeline page");
+        assert_eq!(fs::read(dir.0.join(name)).unwrap(), before);
+    }
+
+    // `mktemp` creates an empty file, and a member that has just started has one too.
+    dir.write("empty", "");
+    assert_fails(&dir.timeline(&["--page", "./empty", "empty", "m2.jsonl"]), "is also an input");
+    for page in ["new.html", "new.html", "empty", "/dev/null"] {
+        let output = dir.timeline(&["--page", page, "m2.jsonl"]);
+        assert!(output.status.success(), "{output}");
+    }
+}
+
+#[test]
+fn fetched_timeline_replaces_only_its_own_output() {
+    let cluster = start(1, &[]);
+    let dir = Recordings::new();
+    let timeline = |flags: &[(&str, &Path)]| {
+        let flags = flags.iter().map(|(flag, path)| format!("--{flag}={}", path.display()));
+        let args: Vec<String> = ["timeline".to_string()].into_iter().chain(flags).collect();
+        run(&cluster.endpoints()[0], &args, "")
+    };
+
+    let page = dir.0.join("page.html");
+    let saved = dir.0.join("saved.jsonl");
+    assert_fails(&timeline(&[("page", &page), ("save", &page)]), "the same file");
+    assert!(!page.exists());
+    for _ in 0..2 {
+        let output = timeline(&[("page", &page), ("save", &saved)]);
+        assert!(output.status.success(), "{output}");
+    }
+
+    assert_fails(&timeline(&[("page", &saved)]), "not a timeline page");
+    assert_fails(&timeline(&[("save", &page)]), "not a saved recording");
+    let mut live = fs::read_dir(cluster.members[0].dir.join("flight")).unwrap();
+    let live = live.next().unwrap().unwrap().path();
+    assert_fails(&timeline(&[("save", &live)]), "not a saved recording");
+}
+
+#[test]
+fn byte_order_mark_and_utf16_do_not_change_the_timeline() {
+    let dir = Recordings::new();
+    let expected = dir.timeline(&["m1.jsonl"]);
+    assert!(expected.status.success() && expected.stderr.is_empty(), "{expected}");
+
+    let marked = format!("\u{feff}{}\r\n", recording("m1").replace('\n', "\r\n"));
+    let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for contents in [marked.into_bytes(), utf16] {
+        dir.write("m1.jsonl", contents);
+        assert_eq!(dir.timeline(&["m1.jsonl"]).combined(), expected.stdout);
+    }
+}
+
+#[test]
+fn unreadable_lines_are_reported() {
+    let dir = Recordings::new();
+    let intact = dir.timeline(&["m1.jsonl"]).stdout;
+
+    // The lines after a damaged header must not be attributed to the previous member.
+    let second = recording("m2").replace("\"term\":2", "\"term\":9");
+    dir.write("m1.jsonl", format!("{}#{second}", recording("m1")));
+    let output = dir.timeline(&["m1.jsonl"]);
+    assert!(
+        output.stderr.contains("m1.jsonl: skipped 3 unreadable lines, the first at line 4"),
+        "{output}"
+    );
+    assert_eq!(output.stdout, intact);
+}
+
+#[test]
+fn oversized_recording_is_rejected_without_being_read() {
+    let dir = Recordings::new();
+    File::options().write(true).open(dir.0.join("m1.jsonl")).unwrap().set_len(3 << 30).unwrap();
+
+    let mut command = Command::new("sh");
+    command.args(["-c", "ulimit -d 1048576; exec \"$@\"", "sh", env!("CARGO_BIN_EXE_detcdutl")]);
+    assert_fails(&command.arg("timeline").arg(&dir.0).run(), "exceed the limit of");
+}
+
+#[test]
+fn names_of_members_and_files_cannot_inject_terminal_escapes() {
+    let dir = Recordings::new();
+    dir.write("m1.jsonl", recording("m\\u001b[2J\\u009b"));
+    dir.write("\u{1b}[2J.jsonl", "");
+
+    let output = dir.timeline(&["."]);
+    assert!(output.status.success(), "{output}");
+    assert!(!output.combined().contains(['\u{1b}', '\u{9b}']), "{:?}", output.combined());
+}

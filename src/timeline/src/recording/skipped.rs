@@ -1,0 +1,49 @@
+//! The parts of the input that a timeline leaves out.
+
+use crate::text::printable;
+use crate::timeline::pluralize;
+use std::fmt;
+use std::io;
+use std::path::PathBuf;
+
+/// A file, a directory or some lines that could not be read. Its message is safe for a terminal.
+#[derive(Debug)]
+pub struct Skipped {
+    /// The file or directory.
+    pub path: PathBuf,
+    /// What was skipped, and why.
+    pub reason: SkipReason,
+}
+
+/// Why input was skipped.
+#[derive(Debug, thiserror::Error)]
+pub enum SkipReason {
+    /// The file is empty, or its header is torn or damaged.
+    #[error("skipped, because its first line is not a complete and valid \"segment\" header")]
+    Torn,
+    /// The file is in a format that is no longer supported.
+    #[error("skipped, because it was recorded by a version of detcd older than 0.6.0")]
+    TooOld,
+    /// The subdirectory can't be listed.
+    #[error("skipped: {0}")]
+    Unreadable(io::Error),
+    /// Some lines are torn, damaged, or of an unknown kind.
+    #[error(transparent)]
+    Lines(UnreadLines),
+}
+
+/// The lines of one file that were left out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("skipped {}, the first at line {first}", pluralize(*.count, "unreadable line"))]
+pub struct UnreadLines {
+    /// The number of lines.
+    pub count: u64,
+    /// The number of the first one, starting at 1.
+    pub first: usize,
+}
+
+impl fmt::Display for Skipped {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", printable(&self.path.to_string_lossy()), self.reason)
+    }
+}
