@@ -2,8 +2,9 @@
 
 use crate::archive::testbed::{TIMEOUT, Testbed, check_contains};
 use anyhow::Result;
-use harness::{Archiver, http, retry};
+use harness::{Archiver, Run, binary, http, retry, scratch_dir, skip};
 use std::fs;
+use std::process::Command;
 
 /// Frequent base snapshots also trigger frequent cleanup.
 const FREQUENT_BASES: &str = "--base-every=1s";
@@ -76,4 +77,27 @@ fn files_deleted_by_the_retention_are_not_reported_as_missing() -> Result<()> {
     archiver.wait_for_metric("base_timestamp_seconds", base_secs + 1.0)?;
     assert!(!archiver.log().contains("is missing"), "{}", archiver.log());
     Ok(())
+}
+
+/// The archiver runs in a network namespace, because it listens on all addresses.
+#[test]
+fn wildcard_metrics_address_accepts_ipv4_and_ipv6() -> Result<()> {
+    let isolated = |script: &str| {
+        let mut command = Command::new("unshare");
+        command.args(["-rn", "bash", "-ec", &format!("ip link set lo up; {script}"), "bash"]);
+        command
+    };
+    if !isolated("ip -6 address show lo | grep ::1").succeeds() {
+        skip("cannot create a network namespace with IPv6");
+        return Ok(());
+    }
+
+    let script = r#"
+        "$1" archive run "$2" --listen-metrics 0.0.0.0:2382 &
+        trap "kill -KILL $!" EXIT
+        until (: < /dev/tcp/127.0.0.1/2382) 2> /dev/null; do kill -0 $!; sleep 0.1; done
+        : < /dev/tcp/::1/2382"#;
+    let target = scratch_dir("ipv6")?;
+    isolated(script).arg(binary("detcdctl")).arg(&target).try_run_ok()?;
+    Ok(fs::remove_dir_all(target)?)
 }

@@ -16,6 +16,7 @@ mod health;
 mod history;
 mod kills;
 mod large;
+mod mock_bucket;
 mod mount;
 mod recovery;
 mod restore;

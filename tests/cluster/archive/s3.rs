@@ -1,9 +1,12 @@
 //! Failure modes specific to S3.
 
+use crate::archive::mock_bucket::{self, Checksums, MockBucket};
 use crate::archive::seaweed::Seaweed;
-use crate::archive::testbed::{EXIT_CONFLICT, EXIT_FAILURE, Testbed, check_failure};
+use crate::archive::testbed::{EXIT_CONFLICT, EXIT_FAILURE, EXIT_USAGE, Testbed, check_failure};
 use anyhow::Result;
 use harness::{Archiver, Run, detcdctl};
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
 
 /// An archiver with the wrong bucket, the wrong secret or read-only access exits with the S3 error,
 /// without affecting the archiver that is already running.
@@ -94,4 +97,44 @@ fn malformed_settings_are_named() {
         let error = String::from_utf8(output.stderr).unwrap();
         assert!(error.contains(words), "{error}");
     }
+}
+
+#[test]
+fn checksums_are_sent_only_to_a_bucket_that_requires_them() -> Result<()> {
+    for checksums in [Checksums::Rejected, Checksums::Required] {
+        let bucket = MockBucket::start(checksums)?;
+        let mut testbed = Testbed::start(1)?;
+        testbed.target = mock_bucket::TARGET.to_string();
+        testbed.variables = bucket.variables();
+
+        let archiver = testbed.spawn_archiver(&["--verify-every=0"])?;
+        let state = testbed.put_archived(&archiver, "key")?;
+        testbed.check_restore(&state)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn foreign_key_that_breaks_the_listing_is_named() -> Result<()> {
+    let bucket = MockBucket::start(Checksums::Rejected)?;
+    bucket.insert("prod/notes\t1");
+
+    let mut command = detcdctl("127.0.0.1:1");
+    command.envs(bucket.variables()).args(["archive", "list", mock_bucket::TARGET]);
+    check_failure(&command.run(), EXIT_FAILURE, r#"the key "prod/notes\t1""#)
+}
+
+#[test]
+fn aws_timeout_limits_each_request() -> Result<()> {
+    let silent = TcpListener::bind("127.0.0.1:0")?;
+    let mut command = detcdctl("127.0.0.1:1");
+    command.envs(mock_bucket::variables(&format!("http://{}", silent.local_addr()?)));
+    command.args(["archive", "list", mock_bucket::TARGET]);
+
+    // Without the variable, the first attempt alone would take this long.
+    let started_at = Instant::now();
+    check_failure(&command.env("AWS_TIMEOUT", "100ms").run(), EXIT_FAILURE, "AWS_TIMEOUT")?;
+    assert!(started_at.elapsed() < Duration::from_secs(20));
+
+    check_failure(&command.env("AWS_TIMEOUT", "soon").run(), EXIT_USAGE, "AWS_TIMEOUT: expected")
 }

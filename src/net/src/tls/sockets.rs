@@ -49,7 +49,10 @@ impl SocketOptions {
 
     /// Listens on an address. Both `0.0.0.0` and `[::]` bind all IPv4 and IPv6 addresses, or only
     /// IPv4 addresses on a machine without IPv6.
-    pub(crate) fn listen(self, address: SocketAddr) -> io::Result<TcpListener> {
+    ///
+    /// # Errors
+    /// Fails if the socket cannot be created, configured or bound.
+    pub fn listen(self, address: SocketAddr) -> io::Result<TcpListener> {
         if !address.ip().is_unspecified() {
             return self.listen_at(address);
         }

@@ -13,6 +13,8 @@ use anyhow::bail;
 use clap::Args;
 use detcd_archive::{Archiver, Settings};
 use detcd_env::{RealClock, platform};
+use detcd_net::tls::SocketOptions;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,8 +32,9 @@ const AFTER_HELP: &str = "\
 Runs until interrupted, archiving every revision within about two seconds. Exit code 6 means that
 the archive belongs to another archiver or cluster, so restarting will not help.
 
-Configure S3 with AWS_REGION, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL and
-AWS_CA_BUNDLE. Without access keys, the archiver uses the IAM role of the pod or machine.
+Configure S3 with AWS_REGION, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL,
+AWS_CA_BUNDLE and AWS_TIMEOUT. Without access keys, the archiver uses the IAM role of the pod or
+machine.
 
 Examples:
   detcdctl archive run /var/backups/archive --listen-metrics 127.0.0.1:2382
@@ -117,7 +120,7 @@ async fn run_archiver(
     let monitoring = Arc::new(Monitoring::new(archiver.clone(), clock, flags.flush_every));
 
     if let Some(address) = &flags.listen_metrics {
-        let listener = TcpListener::bind(address).await;
+        let listener = listen(address).await;
         let listener = listener
             .map_err(|error| Failure::usage(format!("--listen-metrics {address}: {error}")))?;
         tokio::spawn(monitoring.clone().serve(listener));
@@ -144,6 +147,16 @@ async fn run_archiver(
     }
     reporter.log(&format!("stopped at revision {}", status.archived_revision));
     Ok(())
+}
+
+/// Listens on the first usable address of `HOST:PORT`. As for a member, a wildcard address covers
+/// both IPv4 and IPv6.
+async fn listen(address: &str) -> io::Result<TcpListener> {
+    let mut result = Err(io::ErrorKind::AddrNotAvailable.into());
+    for resolved in tokio::net::lookup_host(address).await? {
+        result = result.or_else(|_| SocketOptions::default().listen(resolved));
+    }
+    result
 }
 
 /// Asks the archiver to stop after a signal. Returns only if that takes too long.

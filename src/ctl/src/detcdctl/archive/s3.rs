@@ -2,13 +2,15 @@
 
 use super::s3_http::Transport;
 use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::output::quoting::{printable, quote};
 use bytes::Bytes;
 use detcd_archive::Store;
 use futures::future::BoxFuture;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::path::Path;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::path::{self, Path};
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 use std::io::{self, ErrorKind};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The maximum number of retries per S3 request. It is low so that outages are reported quickly,
 /// after which the archiver's own retry loop takes over.
@@ -22,6 +24,11 @@ const CREDENTIAL_SOURCES: &str = "AWS_ACCESS_KEY_ID with AWS_SECRET_ACCESS_KEY, 
 /// The objects directly below one prefix.
 pub(super) struct S3 {
     bucket: AmazonS3,
+    /// The same bucket, but uploads carry a checksum. A bucket with Object Lock requires one, while
+    /// some S3-compatible servers reject the header.
+    checksummed: AmazonS3,
+    /// Whether the bucket has accepted an upload only after a checksum was added.
+    requires_checksum: AtomicBool,
     prefix: Path,
     /// Whether requests must be signed, which is the case unless `AWS_SKIP_SIGNATURE` is set.
     needs_credentials: bool,
@@ -39,14 +46,21 @@ impl S3 {
         let builder = AmazonS3Builder::from_env();
         check_settings(&builder)?;
         let skip_signature = builder.get_config_value(&AmazonS3ConfigKey::SkipSignature);
-        let bucket = builder
+        let builder = builder
             .with_bucket_name(bucket)
             .with_retry(RetryConfig { max_retries: RETRIES_MAX, ..RetryConfig::default() })
-            .with_http_connector(Transport::new()?)
+            .with_http_connector(Transport::new()?);
+        let bucket = builder.clone().build().map_err(|error| Failure::usage(error.to_string()))?;
+        let checksummed = builder
+            .with_credentials(bucket.credentials().clone())
+            .with_checksum_algorithm(Checksum::SHA256)
             .build();
+
         Ok(S3 {
             needs_credentials: skip_signature.is_none_or(|value| value == "false"),
-            bucket: bucket.map_err(|error| Failure::usage(error.to_string()))?,
+            bucket,
+            checksummed: checksummed.map_err(|error| Failure::usage(error.to_string()))?,
+            requires_checksum: AtomicBool::new(false),
             prefix: Path::parse(prefix).map_err(|error| Failure::usage(error.to_string()))?,
         })
     }
@@ -96,8 +110,19 @@ impl Store for S3 {
     fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
             let path = self.path(name);
-            let put = self.bucket().await?.put_opts(&path, contents.into(), PutMode::Create.into());
-            put.await.map(drop).map_err(to_io)
+            let bucket = self.bucket().await?;
+            if !self.requires_checksum.load(Ordering::Relaxed) {
+                match bucket.put_opts(&path, contents.clone().into(), PutMode::Create.into()).await
+                {
+                    Err(error) if asks_for_checksum(&error) => {}
+                    result => return result.map(drop).map_err(to_io),
+                }
+            }
+
+            let put = self.checksummed.put_opts(&path, contents.into(), PutMode::Create.into());
+            put.await.map_err(to_io)?;
+            self.requires_checksum.store(true, Ordering::Relaxed);
+            Ok(())
         })
     }
 
@@ -126,7 +151,25 @@ fn check_settings(builder: &AmazonS3Builder) -> Result<()> {
     Ok(())
 }
 
+/// Whether a rejection names an integrity header. Servers use different error codes for this.
+fn asks_for_checksum(error: &object_store::Error) -> bool {
+    let text = error.to_string().to_ascii_lowercase();
+    ["content-md5", "contentmd5", "checksum"].iter().any(|word| text.contains(word))
+}
+
 fn to_io(error: object_store::Error) -> io::Error {
+    // `object_store` rejects a whole listing if one key is not a valid path.
+    if let object_store::Error::InvalidPath {
+        source: path::Error::BadSegment { path, .. } | path::Error::EmptySegment { path },
+    } = &error
+    {
+        return io::Error::other(format!(
+            "the key {} is not an archive file and has an unsupported name: move it out of the \
+             archive's prefix",
+            quote(path.as_bytes())
+        ));
+    }
+
     let kind = match error {
         object_store::Error::NotFound { .. } => ErrorKind::NotFound,
         object_store::Error::AlreadyExists { .. } => ErrorKind::AlreadyExists,
@@ -137,7 +180,7 @@ fn to_io(error: object_store::Error) -> io::Error {
 
     // The outer errors only report retry counts. An S3 error response is XML, from which only the
     // code and message are needed.
-    let text = anyhow::Error::new(error).root_cause().to_string();
+    let text = printable(&anyhow::Error::new(error).root_cause().to_string());
     match (element(&text, "Code"), element(&text, "Message")) {
         (Some(code), Some(message)) => {
             io::Error::new(kind, format!("S3 returned {code}: {message}"))

@@ -1,6 +1,8 @@
 //! An HTTP client for `object_store`, which verifies certificates like all other connections.
 
+use super::time_args;
 use crate::detcdctl::failure::{Failure, Result};
+use anyhow::Context;
 use detcd_config::PortTls;
 use detcd_net::tls::{CertificatePolicy, TlsError, provider};
 use futures::future::BoxFuture;
@@ -24,7 +26,11 @@ const UPLOAD_BYTES_PER_SEC_MIN: u64 = 50_000;
 
 /// A pool of HTTP/1 connections, with TLS unless the endpoint's URL begins with `http://`.
 #[derive(Clone, Debug)]
-pub(super) struct Transport(Client<HttpsConnector<connect::HttpConnector>, HttpRequestBody>);
+pub(super) struct Transport {
+    client: Client<HttpsConnector<connect::HttpConnector>, HttpRequestBody>,
+    /// `AWS_TIMEOUT`, which limits a whole request and replaces the inactivity timeout.
+    timeout: Option<Duration>,
+}
 
 impl Transport {
     pub(super) fn new() -> Result<Transport> {
@@ -42,18 +48,28 @@ impl Transport {
 
         let builder = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
         let connector = builder.enable_http1().wrap_connector(tcp);
-        Ok(Transport(Client::builder(TokioExecutor::new()).build(connector)))
+        let client = Client::builder(TokioExecutor::new()).build(connector);
+        Ok(Transport { client, timeout: configured_timeout()? })
+    }
+
+    async fn send(&self, request: HttpRequest) -> anyhow::Result<HttpResponse> {
+        let Some(limit) = self.timeout else { return self.exchange(request, IDLE_TIMEOUT).await };
+
+        // The longer inactivity timeout never expires first.
+        let exchange = self.exchange(request, limit + IDLE_TIMEOUT);
+        let response = tokio::time::timeout(limit, exchange).await.ok();
+        response.with_context(|| format!("no response within {limit:?} (AWS_TIMEOUT)"))?
     }
 
     /// Reads the whole response, so that a truncated one is retried like any other failure.
-    async fn send(&self, request: HttpRequest) -> anyhow::Result<HttpResponse> {
+    async fn exchange(&self, request: HttpRequest, idle: Duration) -> anyhow::Result<HttpResponse> {
         let upload_secs = request.body().content_length() as u64 / UPLOAD_BYTES_PER_SEC_MIN;
-        let limit = IDLE_TIMEOUT + Duration::from_secs(upload_secs);
-        let response = tokio::time::timeout(limit, self.0.request(request)).await??;
+        let limit = idle + Duration::from_secs(upload_secs);
+        let response = tokio::time::timeout(limit, self.client.request(request)).await??;
 
         let (head, mut body) = response.into_parts();
         let mut bytes = Vec::new();
-        while let Some(frame) = tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await? {
+        while let Some(frame) = tokio::time::timeout(idle, body.frame()).await? {
             if let Some(data) = frame?.data_ref() {
                 bytes.extend_from_slice(data);
             }
@@ -84,6 +100,15 @@ impl HttpService for Transport {
             })
         })
     }
+}
+
+/// Reads `AWS_TIMEOUT`, which `object_store` applies only to its own HTTP client.
+fn configured_timeout() -> Result<Option<Duration>> {
+    let Some(text) = std::env::var_os("AWS_TIMEOUT").filter(|text| !text.is_empty()) else {
+        return Ok(None);
+    };
+    let timeout = time_args::period(&text.to_string_lossy());
+    timeout.map(Some).map_err(|error| Failure::usage(format!("AWS_TIMEOUT: {error}")))
 }
 
 /// Trusts the CAs in `AWS_CA_BUNDLE`, falling back to the system's.
