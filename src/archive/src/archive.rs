@@ -52,6 +52,9 @@ pub enum Event<'a> {
     },
     /// The generation can't be continued because of this error, so a new one starts.
     GenerationEnded(&'a Error),
+    /// The generation continues after a restart, although this error prevented comparing more than
+    /// its last revision with the cluster.
+    ComparisonSkipped(&'a Error),
     /// A base snapshot has been fully written.
     BaseWritten(&'a BaseName),
     /// A base snapshot is damaged, so another one is used, which may have different users and

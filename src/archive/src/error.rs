@@ -166,11 +166,15 @@ pub enum Error {
     /// A watch response exceeds `Settings::response_bytes_max`.
     #[error("the next revisions exceed the maximum response size")]
     TooLarge,
-    /// The cluster lacks this archived revision, or has different changes at it.
+    /// The cluster lacks this archived revision, or has different changes up to it.
     #[error(
-        "the cluster's history differs from the archive at revision {0}, possibly due to a restore"
+        "the cluster's history differs from the archive at or before revision {0}, possibly due to \
+         a restore or --force-new-cluster"
     )]
     Diverged(i64),
+    /// The cluster could not be compared with the archive, because of this error.
+    #[error("cannot verify that the cluster continues the archived history: {0}")]
+    Unverifiable(Box<Error>),
     /// A watch has skipped or repeated a revision.
     #[error("the watch delivered revision {found} instead of {expected}")]
     OutOfOrder {

@@ -178,7 +178,7 @@ fn corrupt(segment: SegmentName) -> Error {
 }
 
 /// Converts a watch event to a store record. `sub` is its position within its revision.
-fn to_record(event: mvccpb::Event, sub: i64) -> Record {
+pub(crate) fn to_record(event: mvccpb::Event, sub: i64) -> Record {
     let tombstone = event.r#type() == EventType::Delete;
     let kv = event.kv.unwrap_or_default();
     Record {

@@ -1,13 +1,13 @@
 //! Reverts keys in a running cluster to an earlier state, using ordinary transactions.
 
 use crate::archive::Archive;
-use crate::cluster;
+use crate::cluster::{self, is_too_large};
 use crate::error::{Error, Result};
 use crate::key_set::KeySet;
 use crate::keys::{Change, Keys, diff, read_snapshot};
 use crate::locate::RecoveryPoint;
 use bytes::Bytes;
-use detcd_client::{Client, WireError};
+use detcd_client::Client;
 use detcd_proto::Error as ApiError;
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use detcd_proto::etcdserverpb::request_op::Request;
@@ -15,14 +15,13 @@ use detcd_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseTimeToLiveRequest, MemberListRequest, PutRequest,
     RangeRequest, RequestOp, TxnRequest,
 };
+use detcd_proto::mvccpb::KeyValue;
 use detcd_storage::BackupFile;
 use std::collections::BTreeMap;
 
 /// Transaction limits that fit a server's defaults. A rejected transaction is split.
 const TXN_KEYS_MAX: usize = 128;
 const TXN_BYTES_MAX: usize = 1 << 20;
-/// The number of keys per range request.
-const PAGE_KEYS: i64 = 1024;
 
 /// Where an undo reads the earlier state.
 pub enum Source {
@@ -42,8 +41,11 @@ pub struct UndoOptions {
     /// The point in time to revert to. A timestamp requires an archive, and `Latest` requires an
     /// archive or a backup.
     pub point: RecoveryPoint,
-    /// Reads that state from this archive generation, even if it belongs to a different cluster.
+    /// Reads that state from this archive generation, even if it conflicts with the cluster's
+    /// history.
     pub generation: Option<i64>,
+    /// Reads an archive even if it belongs to a different cluster.
+    pub allow_other_cluster: bool,
     /// Restores keys whose lease still exists and attaches them to it, instead of skipping them.
     pub with_leases: bool,
     /// Restores keys whose lease is gone as unleased keys, instead of skipping them.
@@ -61,7 +63,8 @@ pub struct Undo {
     /// backup or from the cluster's own history.
     pub generation: Option<i64>,
     /// Whether the cluster's history conflicts with the source. If so, the cluster was restored or
-    /// emptied, or the source belongs to a different cluster.
+    /// emptied, or the source belongs to a different cluster. A generation that was chosen from
+    /// this cluster's own archive never counts as a conflict.
     pub is_from_other_history: bool,
     /// The revision of the cluster that the plan is based on.
     pub planned_at: i64,
@@ -125,9 +128,14 @@ impl Undo {
     /// source is not one, or [`Error::OtherCluster`] if the archive belongs to a different cluster.
     /// Also fails if the source or the cluster can't be read.
     pub async fn plan(client: &mut Client, source: &Source, options: &UndoOptions) -> Result<Undo> {
-        let PastState { revision, generation, is_from_other_history, keys: mut target_keys } =
+        let PastState { revision, generation, origin, keys: mut target_keys } =
             read_past_state(client, source, options).await?;
         let (planned_at, mut current) = read_cluster(client, &options.keys, 0).await?;
+        let is_from_other_history = match origin {
+            Origin::Trusted => false,
+            Origin::Other => true,
+            Origin::Unknown => contradicts(&current, &target_keys, revision),
+        };
 
         if options.only_deleted {
             target_keys.retain(|key, _| !current.contains_key(key));
@@ -210,8 +218,28 @@ impl Undo {
 struct PastState {
     revision: i64,
     generation: Option<i64>,
-    is_from_other_history: bool,
+    origin: Origin,
     keys: Keys,
+}
+
+/// Whether a past state is part of the cluster's history.
+enum Origin {
+    /// The cluster had the same keys, or the operator chose a generation of its own archive.
+    Trusted,
+    /// The cluster has a different identity, or had different keys.
+    Other,
+    /// The identity matches, but the cluster has compacted the revision.
+    Unknown,
+}
+
+/// Whether a key that the cluster has had since `revision` or earlier disagrees with `past`.
+fn contradicts(current: &Keys, past: &Keys, revision: i64) -> bool {
+    let mut older = current.values().filter(|kv| kv.create_revision <= revision);
+    older.any(|kv| match past.get(&kv.key) {
+        None => true,
+        Some(then) if kv.mod_revision <= revision => then != kv,
+        Some(then) => then.create_revision != kv.create_revision,
+    })
 }
 
 async fn read_past_state(
@@ -236,8 +264,7 @@ async fn read_past_state(
     }
 }
 
-/// Reads a backup at `revision`, which defaults to the backup's revision. The operator chose the
-/// file explicitly, so it is used even if it conflicts with the cluster's history.
+/// Reads a backup at `revision`, which defaults to the backup's revision.
 async fn read_backup(
     client: &mut Client,
     backup: &BackupFile,
@@ -246,13 +273,21 @@ async fn read_backup(
 ) -> Result<PastState> {
     let (revision, keys) = read_snapshot(backup, revision, set).await?;
 
-    let is_from_other_history = match read_history(client, set, revision).await {
-        Ok(own) => own.keys != keys,
-        Err(Error::Cluster(error)) if error.is(ApiError::FutureRevision) => true,
-        Err(Error::Compacted(_)) => has_other_members(client, backup).await?,
+    let origin = match read_history(client, set, revision).await {
+        Ok(own) if own.keys != keys => Origin::Other,
+        Ok(_) if !keys.is_empty() => Origin::Trusted,
+        Err(Error::Cluster(error)) if error.is(ApiError::FutureRevision) => Origin::Other,
+        // Unrelated clusters also agree if neither had any of the keys.
+        Ok(_) | Err(Error::Compacted(_)) => {
+            if has_other_members(client, backup).await? {
+                Origin::Other
+            } else {
+                Origin::Unknown
+            }
+        }
         Err(error) => return Err(error),
     };
-    Ok(PastState { revision, generation: None, is_from_other_history, keys })
+    Ok(PastState { revision, generation: None, origin, keys })
 }
 
 /// Whether the backup lists members but shares none with this cluster. Backups have no cluster ID,
@@ -284,41 +319,42 @@ async fn read_archive(
         result => result?,
     };
 
-    // Trust a generation that the operator chose explicitly.
-    let is_chosen = options.generation.is_some();
     let id = target.generation.id;
-    if !is_chosen {
-        let request = RangeRequest { count_only: true, ..set.0[0].range() };
-        let header = client.call(request).await?.header.unwrap_or_default();
-        cluster::check_id(id.cluster_id, header.cluster_id)?;
+    let request = RangeRequest { count_only: true, ..set.0[0].range() };
+    let cluster_id = client.call(request).await?.header.unwrap_or_default().cluster_id;
+    if options.generation.is_none() && !options.allow_other_cluster {
+        cluster::check_id(id.cluster_id, cluster_id)?;
     }
 
     let revision = target.revision;
     let keys = archive.read_keys(&target, set).await?;
-    let mut past =
-        PastState { revision, generation: Some(id.number), is_from_other_history: false, keys };
-    if is_chosen {
-        return Ok(past);
-    }
-
-    past.is_from_other_history = match read_history(client, set, revision).await {
-        Ok(own) if own.keys == past.keys => false,
-        // The revision number is ambiguous, because it could refer to the cluster's history or to
-        // the archive's.
-        Ok(_) if matches!(options.point, RecoveryPoint::Revision(_)) => {
-            return Err(Error::AmbiguousRevision { revision, generation: id.number });
+    let origin = if options.generation.is_some() {
+        // A restore changes the cluster ID, so any generation identifies the archive's owner.
+        let generations = archive.catalog().await?.generations;
+        let is_own = generations.iter().any(|generation| generation.id.cluster_id == cluster_id);
+        if is_own { Origin::Trusted } else { Origin::Other }
+    } else if id.cluster_id != cluster_id {
+        Origin::Other
+    } else {
+        match read_history(client, set, revision).await {
+            Ok(own) if own.keys == keys => Origin::Trusted,
+            // The revision number is ambiguous, because it could refer to the cluster's history or
+            // to the archive's.
+            Ok(_) if matches!(options.point, RecoveryPoint::Revision(_)) => {
+                return Err(Error::AmbiguousRevision { revision, generation: id.number });
+            }
+            Ok(_) => Origin::Other,
+            Err(Error::Cluster(error)) if error.is(ApiError::FutureRevision) => Origin::Other,
+            Err(Error::Compacted(_)) => Origin::Unknown,
+            Err(error) => return Err(error),
         }
-        Ok(_) => true,
-        Err(Error::Cluster(error)) if error.is(ApiError::FutureRevision) => true,
-        Err(Error::Compacted(_)) => false,
-        Err(error) => return Err(error),
     };
-    Ok(past)
+    Ok(PastState { revision, generation: Some(id.number), origin, keys })
 }
 
 async fn read_history(client: &mut Client, set: &KeySet, revision: i64) -> Result<PastState> {
     let (revision, keys) = read_cluster(client, set, revision).await?;
-    Ok(PastState { revision, generation: None, is_from_other_history: false, keys })
+    Ok(PastState { revision, generation: None, origin: Origin::Trusted, keys })
 }
 
 /// Reads the keys in `set` at `revision`, where 0 means the current revision. Also returns the
@@ -326,49 +362,18 @@ async fn read_history(client: &mut Client, set: &KeySet, revision: i64) -> Resul
 async fn read_cluster(client: &mut Client, set: &KeySet, mut revision: i64) -> Result<(i64, Keys)> {
     let mut keys = Keys::new();
     for range in set.ranges() {
-        let request = RangeRequest { revision, limit: PAGE_KEYS, ..range };
-        revision = read_pages(client, request, set, &mut keys).await?;
+        let mut keep_selected = |mut kv: KeyValue| {
+            if set.contains(&kv.key) {
+                // Copy the bytes, because slices would keep the whole range response in memory.
+                kv.key = Bytes::copy_from_slice(&kv.key);
+                kv.value = Bytes::copy_from_slice(&kv.value);
+                keys.insert(kv.key.clone(), kv);
+            }
+        };
+        let request = RangeRequest { revision, ..range };
+        revision = cluster::scan(client, request, &mut keep_selected).await?;
     }
     Ok((revision, keys))
-}
-
-/// Reads a range at one revision, and adds what is in `set` to `keys`. Returns that revision.
-async fn read_pages(
-    client: &mut Client,
-    mut request: RangeRequest,
-    set: &KeySet,
-    keys: &mut Keys,
-) -> Result<i64> {
-    loop {
-        let page = match client.call(request.clone()).await {
-            Ok(page) => page,
-            Err(error) if error.is(ApiError::Compacted) => {
-                return Err(Error::Compacted(request.revision));
-            }
-            Err(error) if is_too_large(&error) && request.limit > 1 => {
-                request.limit /= 2;
-                continue;
-            }
-            Err(error) => return Err(error.into()),
-        };
-
-        if request.revision == 0 {
-            request.revision = page.header.unwrap_or_default().revision;
-        }
-        if let Some(last) = page.kvs.last() {
-            // Continue at the smallest key after the last one.
-            request.key = [&last.key[..], b"\0"].concat().into();
-        }
-        for mut kv in page.kvs.into_iter().filter(|kv| set.contains(&kv.key)) {
-            // Copy the bytes, because slices would keep the whole range response in memory.
-            kv.key = Bytes::copy_from_slice(&kv.key);
-            kv.value = Bytes::copy_from_slice(&kv.value);
-            keys.insert(kv.key.clone(), kv);
-        }
-        if !page.more {
-            return Ok(request.revision);
-        }
-    }
 }
 
 /// Returns `None` if neither version of the key has a lease. `known` caches lookups by lease ID.
@@ -469,21 +474,4 @@ fn operation(change: &Change) -> RequestOp {
         None => Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }),
     };
     RequestOp { request: Some(request) }
-}
-
-fn is_too_large(error: &detcd_client::Error) -> bool {
-    matches!(
-        error.wire_error(),
-        Some(
-            WireError::OverSendLimit
-                | WireError::OverServerLimit
-                | WireError::OverReceiveLimit
-                | WireError::Api(
-                    ApiError::TooManyOps
-                        | ApiError::RequestTooLarge
-                        | ApiError::WriteTooLarge(_)
-                        | ApiError::ResponseTooLarge(_)
-                )
-        )
-    )
 }

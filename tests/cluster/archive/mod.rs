@@ -11,6 +11,7 @@
 //! | `DETCD_PROGRAM` | Server to archive instead of this build, such as etcd |
 //! | `DETCD_ETCD` | etcd binary for booting restored snapshots; `etcdutl` must be next to it |
 
+mod continuity;
 mod faults;
 mod health;
 mod history;

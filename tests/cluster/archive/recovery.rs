@@ -90,7 +90,10 @@ fn undo_rejects_an_ambiguous_revision_after_a_wipe() -> Result<()> {
     ] {
         testbed.run(line)?;
     }
-    let rejected = testbed.ctl("undo key --to latest --archive TARGET -y --user=app:secret").run();
+    let rejected = testbed
+        .ctl("undo key --to latest --archive TARGET -y --user=app:secret")
+        .arg("--allow-other-cluster")
+        .run();
     check_failure(&rejected, EXIT_FAILURE, "--to 2 --generation 1")
 }
 

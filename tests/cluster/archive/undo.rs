@@ -162,6 +162,53 @@ fn preview_warns_if_the_backup_is_from_another_cluster() -> Result<()> {
     Ok(())
 }
 
+/// Checks that `undo` changes nothing unless it is told that another cluster is the source.
+fn check_other_cluster_is_rejected(testbed: &mut Testbed, undo: &str) -> Result<()> {
+    let before = testbed.client.state()?;
+    let output = testbed.ctl(undo).run();
+    ensure!(!output.status.success(), "{output}");
+    check_contains(&output.stderr, "--allow-other-cluster")?;
+    assert_eq!(testbed.client.state()?, before);
+    Ok(())
+}
+
+#[test]
+fn undo_from_another_cluster_requires_a_flag() -> Result<()> {
+    let mut theirs = Testbed::start(1)?;
+    theirs.client.put("unrelated", "theirs")?;
+    theirs.start_archiver(&["--verify-every=0"])?.stop()?;
+    let backup = theirs.path("backup.db").display().to_string();
+    theirs.run(&format!("snapshot save {backup}"))?;
+
+    let archive = format!("{} --to latest", theirs.target);
+    for source in [backup, format!("{archive} --generation 1"), archive] {
+        // At the source's revision, neither cluster has any of the selected keys.
+        let mut ours = Testbed::start(1)?;
+        ours.client.put("other", "ours")?;
+        ours.client.put("app/key", "ours")?;
+
+        let undo = format!("undo app/ --prefix --yes --archive {source}");
+        check_other_cluster_is_rejected(&mut ours, &undo)?;
+        ours.run(&format!("{undo} --allow-other-cluster"))?;
+        assert_eq!(ours.client.pairs()?, ["other=ours"]);
+    }
+    Ok(())
+}
+
+/// The IDs are equal and the revision is compacted, but the backup lacks a key that is older.
+#[test]
+fn undo_from_a_cluster_with_the_same_ids_requires_a_flag() -> Result<()> {
+    let mut testbed = Testbed::start(1)?;
+    testbed.client.put("unrelated", "theirs")?;
+    testbed.run("snapshot save TARGET")?;
+
+    testbed.replace_cluster(&[])?;
+    for line in ["put app/key ours", "put app/key ours", "compact 3"] {
+        testbed.run(line)?;
+    }
+    check_other_cluster_is_rejected(&mut testbed, "undo app/ --prefix --yes --archive TARGET")
+}
+
 #[test]
 fn undo_skips_a_key_that_changed_after_the_preview() -> Result<()> {
     for key in ["app/created", "app/deleted", "app/updated"] {

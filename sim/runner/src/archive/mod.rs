@@ -227,6 +227,7 @@ fn observe(cluster: &Cluster, event: &Event<'_>) {
         Event::Progress { .. } => return,
         Event::Expired(_) => event_log.reach("archive expired files"),
         Event::GenerationEnded(Error::Compacted(_)) => event_log.reach("archive has a gap"),
+        Event::GenerationEnded(Error::Unverifiable(_)) => {}
         Event::GenerationEnded(error) if !error.is_corruption() => {
             event_log.fail(ArchiveIsComplete, format!("a generation ended unexpectedly: {error}"));
         }

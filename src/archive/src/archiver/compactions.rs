@@ -1,7 +1,7 @@
 //! Detects compactions, which produce no watch event, and fetches their hashes from the member's
 //! cache.
 
-use crate::cluster::is_compacted;
+use crate::cluster::oldest_readable;
 use crate::error::Result;
 use crate::format::CompactionHash;
 use detcd_client::Client;
@@ -28,25 +28,10 @@ impl Compactions {
         now: MonotonicTime,
     ) -> Result<()> {
         let known = self.oldest.unwrap_or(1);
-        if !is_compacted(client, known).await? {
-            self.oldest = Some(known);
-            return Ok(());
-        }
-
-        // No cheap RPC returns the compact revision, so find it by binary search.
-        let mut compacted = known;
-        let mut readable = current;
-        while readable - compacted > 1 {
-            let middle = compacted.midpoint(readable);
-            if is_compacted(client, middle).await? {
-                compacted = middle;
-            } else {
-                readable = middle;
-            }
-        }
+        let readable = oldest_readable(client, known, current).await?;
 
         // A compaction found by the first poll predates this connection, so it is not hashed.
-        if self.oldest.is_some() && self.unhashed.is_none() {
+        if readable > known && self.oldest.is_some() && self.unhashed.is_none() {
             self.unhashed = Some((readable, now));
         }
         self.oldest = Some(readable);

@@ -9,6 +9,7 @@ use crate::timestamp::millis;
 use detcd_client::{Client, Config};
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::{Clock, MonotonicTime};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,6 +58,9 @@ pub(super) struct Shared {
     /// Requests a segment flush even if the cluster is idle, so that the generation covers the time
     /// at which a new base snapshot was taken.
     pub(super) wants_flush: bool,
+    /// The voters at the last time that the cluster was known to continue the generation. Empty
+    /// until the first session opens.
+    pub(super) voters: BTreeSet<u64>,
     /// The number of watch stalls since the watch last caught up.
     pub(super) stall_count: u32,
     /// Whether any write has failed for lack of space since startup.

@@ -10,6 +10,7 @@
 mod base;
 pub(crate) mod cleanup;
 mod compactions;
+mod comparison;
 mod context;
 mod maintenance;
 mod recorder;
@@ -179,7 +180,7 @@ impl Archiver {
 
         // If nothing can be compared, the recorder begins a new generation.
         match Session::open(&self.context, &mut tail, client, false).await {
-            Ok(_) | Err(Error::Compacted(_) | Error::TooLarge) => Ok(()),
+            Ok(_) | Err(Error::Compacted(_) | Error::TooLarge | Error::Unverifiable(_)) => Ok(()),
             Err(error) => Err(error),
         }
     }

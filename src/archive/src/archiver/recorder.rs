@@ -10,6 +10,7 @@ use crate::error::{Error, Result};
 use crate::format::TimeMark;
 use crate::name::GenerationId;
 use crate::timestamp::Timestamp;
+use detcd_proto::Error as ApiError;
 use detcd_proto::etcdserverpb::ResponseHeader;
 use std::collections::BTreeSet;
 
@@ -61,10 +62,11 @@ impl<'a> Recorder<'a> {
 
             // The cluster may be permanently lost, so flush everything received so far.
             context.shared().client = None;
-            if let Some(tail) = &mut self.tail
-                && tail.has_useful_data()
-            {
-                tail.flush(context, self.claim).await?;
+            if let Some(tail) = &mut self.tail {
+                let has_new_auth_mark = demands_login(&error) && tail.mark_auth_enabled(context);
+                if has_new_auth_mark || tail.has_useful_data() {
+                    tail.flush(context, self.claim).await?;
+                }
             }
 
             // A cluster that has lost its data keeps its ID. Archiving it without the operator's
@@ -80,7 +82,9 @@ impl<'a> Recorder<'a> {
 
             // These errors end the generation, and the next one begins on the same endpoint. After
             // any other error, try the next endpoint.
-            if is_replaced || matches!(error, Error::Compacted(_) | Error::TooLarge) {
+            if is_replaced
+                || matches!(error, Error::Compacted(_) | Error::TooLarge | Error::Unverifiable(_))
+            {
                 self.end_generation(&error);
                 context.clock.sleep(context.settings.retry_pause).await;
             } else {
@@ -191,4 +195,12 @@ impl<'a> Recorder<'a> {
         status.generation = None;
         status.base = None;
     }
+}
+
+/// Whether the request failed for a reason that exists only while authentication is enabled.
+fn demands_login(error: &Error) -> bool {
+    let Error::Cluster(error) = error else { return false };
+    [ApiError::UserEmpty, ApiError::AuthFailed, ApiError::PermissionDenied]
+        .into_iter()
+        .any(|rejection| error.is(rejection))
 }

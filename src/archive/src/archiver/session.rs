@@ -1,17 +1,19 @@
 //! Follows a single member until an error occurs.
 
 use super::compactions::Compactions;
+use super::comparison;
 use super::context::{Claim, Context};
 use super::tail::Tail;
 use super::watch::RevisionWatch;
+use crate::archive::Event;
 use crate::cluster;
 use crate::error::{Error, Result};
-use crate::format::{AuthMark, TimeMark};
+use crate::format::TimeMark;
 use crate::timestamp::Timestamp;
 use detcd_client::Client;
 use detcd_env::MonotonicTime;
 use detcd_proto::etcdserverpb::StatusRequest;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 /// The maximum number of timestamped revisions (`TimeMark`s) to queue while the watch is lagging.
 /// Further ones are dropped.
@@ -28,6 +30,10 @@ pub(super) struct Session<'a> {
     /// The generation's last revision when the watch was opened. The watch delivers this revision
     /// again, so that it can be compared with the archive.
     overlap: i64,
+    /// Whether the cluster was compared with the archive when this session opened.
+    is_compared: bool,
+    /// Voters that were listed at this revision. See [`Session::poll_voters`].
+    listed_voters: Option<(BTreeSet<u64>, i64)>,
     compactions: Compactions,
     next_auth_poll: MonotonicTime,
     /// The marks that the watch has not reached yet, each with the time it was requested.
@@ -43,7 +49,8 @@ impl<'a> Session<'a> {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Compacted`] or [`Error::Diverged`] if the history does not continue it.
+    /// Returns [`Error::Diverged`] if the history does not continue it, and [`Error::Compacted`] or
+    /// [`Error::Unverifiable`] if that is unknown.
     pub(super) async fn open(
         context: &'a Context,
         tail: &'a mut Tail,
@@ -51,18 +58,18 @@ impl<'a> Session<'a> {
         skips_overlap: bool,
     ) -> Result<Session<'a>> {
         let overlap = tail.revision();
-        let connection = context.connect(client.connector().address()).await?;
         let start = if skips_overlap { overlap + 1 } else { overlap };
-        let limit = context.settings.response_bytes_max;
-        let opening = RevisionWatch::open(connection, tail.generation.cluster_id, start, limit);
-        let opened = context.clock.within(context.config.command_timeout, opening).await;
+        let watch =
+            RevisionWatch::connect(context, &client, tail.generation.cluster_id, start).await?;
 
         let mut session = Session {
             context,
             tail,
             client,
-            watch: opened.ok_or(Error::Stalled("watch"))??,
+            watch,
             overlap,
+            is_compared: false,
+            listed_voters: None,
             compactions: Compactions::default(),
             next_auth_poll: MonotonicTime::ZERO,
             waiting_marks: VecDeque::new(),
@@ -72,7 +79,54 @@ impl<'a> Session<'a> {
         if !skips_overlap {
             session.check_overlap().await?;
         }
+        session.check_voters().await?;
         Ok(session)
+    }
+
+    /// Compares the cluster with the archive, unless the voters show that no history was lost.
+    ///
+    /// Raft preserves committed writes through elections and restarts. `--force-new-cluster` does
+    /// not, but it removes all other members, whose IDs are never used again. A sole voter can lose
+    /// writes without a trace, by starting on an older copy of its disk.
+    async fn check_voters(&mut self) -> Result<()> {
+        let voters = cluster::voters(&mut self.client).await?;
+        let known = self.context.shared().voters.clone();
+        let has_lost_voter = !known.is_subset(&voters);
+
+        let is_archived = self.tail.stored.sequence > 0;
+        if is_archived && !self.is_compared && (has_lost_voter || known.len() <= 1) {
+            match self.compare().await {
+                // Nothing suggests more than a restart, which must not end the generation.
+                Err(Error::Unverifiable(cause)) if !has_lost_voter => {
+                    self.context.archive.report(Event::ComparisonSkipped(&cause));
+                }
+                result => result?,
+            }
+        }
+        self.context.shared().voters = voters;
+        Ok(())
+    }
+
+    /// Keeps the known voters up to date, so that a planned removal causes no comparison later.
+    ///
+    /// Behind a load balancer, a forced cluster may send the list while the watch hangs. A list
+    /// therefore counts only once the watch has delivered a later revision.
+    async fn poll_voters(&mut self, current: i64) -> Result<()> {
+        let reached = self.tail.revision();
+        if let Some((voters, _)) = self.listed_voters.take_if(|(_, listed)| reached > *listed) {
+            self.context.shared().voters = voters;
+        }
+        if self.listed_voters.is_none() {
+            self.listed_voters = Some((cluster::voters(&mut self.client).await?, current));
+        }
+        Ok(())
+    }
+
+    async fn compare(&mut self) -> Result<()> {
+        comparison::compare(self.context, &mut self.client, self.tail.generation, self.overlap)
+            .await?;
+        self.is_compared = true;
+        Ok(())
     }
 
     /// Checks that the cluster's Raft log has not become shorter, and records its length.
@@ -126,12 +180,27 @@ impl<'a> Session<'a> {
         if found == Some(expected) {
             Ok(())
         } else if self.may_lack_overlap().await? {
-            Err(Error::Compacted(self.overlap))
+            self.compare_compacted_overlap().await
         } else if found.is_none() {
             Err(self.context.watch_stalled())
         } else {
             Err(Error::Diverged(self.overlap))
         }
+    }
+
+    /// Verifies an `overlap` revision whose events were compacted by the keys that it left.
+    async fn compare_compacted_overlap(&mut self) -> Result<()> {
+        if self.tail.stored.sequence == 0 {
+            return Err(Error::Compacted(self.overlap));
+        }
+        self.compare().await?;
+
+        // The revision that the watch has already delivered may be a later one.
+        let cluster_id = self.tail.generation.cluster_id;
+        self.watch =
+            RevisionWatch::connect(self.context, &self.client, cluster_id, self.overlap + 1)
+                .await?;
+        Ok(())
     }
 
     /// Records the digest of the watch's first revision for the next session to verify. Used for a
@@ -188,6 +257,9 @@ impl<'a> Session<'a> {
 
             if is_stopping || clock.now() >= self.next_auth_poll {
                 self.check_raft_index().await?;
+                self.poll_voters(current).await?;
+                self.poll_auth(current).await;
+            } else if self.may_have_missed_auth_enable() {
                 self.poll_auth(current).await;
             }
 
@@ -240,14 +312,14 @@ impl<'a> Session<'a> {
             Err(error) => return self.context.report_failure(&error),
         };
 
-        let mut shared = self.context.shared();
-        shared.status.auth_version = Some(version);
+        self.tail.mark_auth(self.context, revision, version);
+    }
 
-        let marks = &mut self.tail.segment.auth_marks;
-        if marks.last().is_none_or(|last| last.version != version) {
-            marks.push(AuthMark { time_ms: Timestamp::now(&**clock).0, revision, version });
-            shared.wants_flush = true;
-        }
+    /// Whether to poll the auth version early, because a restore must know that authentication was
+    /// enabled. It is polled before new revisions are stored, and once the client has a token.
+    fn may_have_missed_auth_enable(&self) -> bool {
+        let has_token = self.client.request(()).metadata().contains_key("token");
+        !self.tail.is_auth_enabled() && (has_token || !self.tail.segment.revisions.is_empty())
     }
 
     /// Reads the watch until it reaches `revision`, the deadline passes, or the segment is full.

@@ -2,10 +2,11 @@
 
 use super::context::{Claim, Context};
 use super::watch::RevisionEvents;
+use crate::cluster;
 use crate::error::{Error, Result};
-use crate::format::{LeaseUse, Segment, TimeMark};
+use crate::format::{AuthMark, LeaseUse, Segment, TimeMark};
 use crate::name::{GenerationId, Name, Position};
-use crate::timestamp::millis;
+use crate::timestamp::{Timestamp, millis};
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::LeaseTimeToLiveRequest;
 use futures::future::join_all;
@@ -61,6 +62,34 @@ impl Tail {
         self.segment.last_digest = Some(received.digest());
         self.segment.revisions.push(received.encoded.into_boxed_slice().into());
         Ok(())
+    }
+
+    /// Records the auth version that was seen at `revision`, and requests a flush if it is new.
+    pub(super) fn mark_auth(&mut self, context: &Context, revision: i64, version: i64) {
+        let mut shared = context.shared();
+        shared.status.auth_version = Some(version);
+
+        let marks = &mut self.segment.auth_marks;
+        if marks.last().is_none_or(|last| last.version != version) {
+            marks.push(AuthMark { time_ms: Timestamp::now(&*context.clock).0, revision, version });
+            shared.wants_flush = true;
+        }
+    }
+
+    /// Records that authentication is enabled, when its version can't be queried. Returns whether
+    /// that is new.
+    pub(super) fn mark_auth_enabled(&mut self, context: &Context) -> bool {
+        if self.is_auth_enabled() {
+            return false;
+        }
+        let last = self.segment.auth_marks.last().map_or(0, |mark| mark.version);
+        self.mark_auth(context, self.revision(), last + 1);
+        true
+    }
+
+    /// Whether authentication was enabled when the auth version was last seen.
+    pub(super) fn is_auth_enabled(&self) -> bool {
+        self.segment.auth_marks.last().is_some_and(|mark| cluster::is_auth_enabled(mark.version))
     }
 
     /// Looks up the TTLs of recently used leases. If there are many, some remain pending.

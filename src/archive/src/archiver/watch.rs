@@ -3,6 +3,7 @@
 //! The watch does not set `fragment`, because etcd's fragmentation cost is quadratic in the number
 //! of events and the work continues after the client disconnects.
 
+use super::context::Context;
 use crate::cluster;
 use crate::error::{Error, Result};
 use crate::format::Changes;
@@ -40,9 +41,22 @@ pub(super) struct RevisionWatch {
 }
 
 impl RevisionWatch {
-    /// Watches from `start_revision`. `client` should have a connection of its own: while the watch
-    /// is not read, it fills the flow control window and blocks other calls.
-    pub(super) async fn open(
+    /// Watches the member of `client` from `start_revision`, over a separate connection: while the
+    /// watch is not read, it fills the flow control window and would block other requests.
+    pub(super) async fn connect(
+        context: &Context,
+        client: &Client,
+        cluster_id: u64,
+        start_revision: i64,
+    ) -> Result<RevisionWatch> {
+        let connection = context.connect(client.connector().address()).await?;
+        let limit = context.settings.response_bytes_max;
+        let opening = RevisionWatch::open(connection, cluster_id, start_revision, limit);
+        let opened = context.clock.within(context.config.command_timeout, opening).await;
+        opened.ok_or(Error::Stalled("watch"))?
+    }
+
+    async fn open(
         client: Client,
         cluster_id: u64,
         start_revision: i64,

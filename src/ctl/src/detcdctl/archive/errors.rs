@@ -14,9 +14,9 @@ const CORRUPTION: &str = "Revisions before this point, or after a later base sna
 const STORE: &str = "Check that the directory or bucket exists, has free space, and is accessible \
     to this user. `detcdctl archive run --help` lists the S3 environment variables.";
 const OTHER_CLUSTER: &str = "Check --endpoints. If the cluster was intentionally restored or \
-    replaced, pass --allow-new-cluster to `archive run`, or --generation to `undo`.";
+    replaced, pass --allow-new-cluster to `archive run`, or --allow-other-cluster to `undo`.";
 const DIVERGED: &str = "Check that the target belongs to this cluster. If the cluster has lost its \
-    data, restore it from this archive. If it was intentionally restored or wiped, pass \
+    data, restore it from this archive. If it was intentionally restored, forced or wiped, pass \
     --allow-new-cluster.";
 pub(super) const NEWER: &str =
     "Keep the archive. Use the newer detcdctl, or archive to another target.";

@@ -2,6 +2,7 @@
 
 use crate::backups::table::size;
 use crate::detcdctl::output::progress_bar;
+use crate::detcdctl::output::quoting::printable;
 use detcd_archive::Event;
 use detcd_env::locks::Mutex;
 use detcd_env::log::{Lines, StreamOutput};
@@ -43,8 +44,9 @@ impl Reporter {
 
     /// Prints a line. Unlike `eprintln!`, this does not exit the process if the log's disk is full.
     pub(super) fn log(&self, line: &str) {
+        let line = printable(line);
         match &self.queue {
-            Some(queue) => queue.push(line.to_string()),
+            Some(queue) => queue.push(line),
             None => drop(writeln!(io::stderr(), "{line}")),
         }
     }
@@ -65,6 +67,9 @@ impl Reporter {
             }
             Event::GenerationEnded(reason) => {
                 format!("Warning: {reason}; starting a new generation")
+            }
+            Event::ComparisonSkipped(reason) => {
+                format!("Warning: compared only the last revision with the cluster: {reason}")
             }
             Event::BaseWritten(base) => {
                 let size = size(base.size_bytes as u64);

@@ -50,9 +50,12 @@ pub(crate) struct Flags {
     /// Archive or backup file to read from. Required for a time or a compacted revision.
     #[arg(long)]
     archive: Option<String>,
-    /// Read from this archive generation, even if it belongs to another cluster.
+    /// Read from this archive generation, such as one from before a restore.
     #[arg(long, alias = "timeline", requires = "archive")]
     generation: Option<i64>,
+    /// Apply the changes even if the archive or backup appears to belong to another cluster.
+    #[arg(long, requires = "archive")]
+    allow_other_cluster: bool,
     /// Restore deleted keys only, leaving existing keys unchanged.
     #[arg(long)]
     only_deleted: bool,
@@ -114,6 +117,7 @@ pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
         keys: args.matching.key_set(&args.words)?,
         point: args.point()?,
         generation: args.generation,
+        allow_other_cluster: args.allow_other_cluster,
         with_leases: args.with_leases,
         detach_leases: args.detach_leases,
         only_deleted: args.only_deleted,
@@ -132,6 +136,14 @@ pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
         return Ok(());
     }
 
+    if undo.is_from_other_history && !args.allow_other_cluster {
+        let text = format!(
+            "nothing was changed, because the backup appears to belong to another cluster: check \
+             --endpoints and --archive, or run it again with {} --allow-other-cluster",
+            rerun_flags(&undo)
+        );
+        return Err(Failure::of(text).explained());
+    }
     if !undo.changes.is_empty() {
         if !args.yes {
             confirm()?;
@@ -267,6 +279,14 @@ fn print_keys(title: &str, keys: &[Bytes], limit: usize) {
     }
 }
 
+/// The flags that select the same state again. A relative time such as "10m ago" would not.
+fn rerun_flags(undo: &Undo) -> String {
+    match undo.generation {
+        Some(number) => format!("--to {} --generation {number}", undo.revision),
+        None => format!("--to {}", undo.revision),
+    }
+}
+
 async fn apply(undo: &Undo, options: &Options) -> Result<()> {
     // Reconnect, because the confirmation prompt may have been open for a long time.
     let mut client = options.connect().await?;
@@ -274,12 +294,7 @@ async fn apply(undo: &Undo, options: &Options) -> Result<()> {
     let total = undo.changes.len() as i64;
     let applied = undo.apply(&mut client, |done| reporter.progress("keys", done as i64, total));
 
-    // A relative time such as "10m ago" would resolve to a different revision on a rerun.
-    let flags = match undo.generation {
-        Some(number) => format!("--to {} --generation {number}", undo.revision),
-        None => format!("--to {}", undo.revision),
-    };
-    let advice = format!("{{}}; the undo is incomplete: run it again with {flags}");
+    let advice = format!("{{}}; the undo is incomplete: run it again with {}", rerun_flags(undo));
     let outcome = applied.await.map_err(|error| Failure::from(error).with_context(&advice))?;
 
     println!("Keys reverted: {}", outcome.applied);
