@@ -75,6 +75,8 @@ archive:
   restore: ""
   # The generation to restore from, if the archive has several.
   restoreGeneration: ""
+  # Restore even if that disables authentication, which the archived cluster had enabled.
+  restoreAllowAuthDisabled: false
 
 # Requires the Prometheus Operator.
 monitoring:

@@ -30,6 +30,7 @@
 
 mod archive;
 mod archiver;
+mod auth;
 mod catalog;
 mod cluster;
 mod directory;

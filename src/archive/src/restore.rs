@@ -5,9 +5,10 @@
 //! memory, but values are not.
 
 use crate::archive::Archive;
+use crate::auth;
 use crate::error::{Error, Result};
 use crate::format::Segment;
-use crate::locate::{RecoveryPoint, RestoreTarget};
+use crate::locate::RestoreTarget;
 use crate::name::BaseName;
 use crate::replay::{Replay, Visitor, value_of};
 use bytes::Bytes;
@@ -40,6 +41,9 @@ pub struct Restored {
     pub base: BaseName,
     /// Users or roles are known to have changed between the base and the restored moment.
     pub has_stale_users: bool,
+    /// Authentication is disabled in the snapshot, but was enabled at the restored moment or when
+    /// the cluster was last archived.
+    pub disables_auth: bool,
     /// The number of keys.
     pub key_count: usize,
     /// The number of leases attached to these keys.
@@ -53,6 +57,7 @@ impl Archive {
     ///
     /// The snapshot contains the exact keys, their leases at full TTL, the base's users, and no
     /// alarms. It is compacted at its own revision, because a day of history may exceed any quota.
+    /// Check [`Restored::disables_auth`] before using it.
     ///
     /// # Errors
     ///
@@ -76,12 +81,12 @@ pub(crate) async fn write_snapshot(
     compact_revision: i64,
     output: Output<'_>,
 ) -> Result<Restored> {
-    let base_leases = replay.snapshot.decode().await?.leases;
+    let decoded = replay.snapshot.decode().await?;
     let mut index = Index {
         compact_revision,
         base_revision: replay.base.revision,
         last_revision: replay.target.revision,
-        ttls: base_leases.iter().map(|lease| (lease.id, lease.ttl)).collect(),
+        ttls: decoded.leases.iter().map(|lease| (lease.id, lease.ttl)).collect(),
         ..Index::default()
     };
     replay.run("revisions read", &mut index).await?;
@@ -92,7 +97,8 @@ pub(crate) async fn write_snapshot(
     buckets.push(lease_bucket(&leases, &index.ttls));
     let restored = Restored {
         base: replay.base,
-        has_stale_users: has_stale_users(replay).await?,
+        has_stale_users: auth::has_stale_users(replay).await?,
+        disables_auth: !auth::is_enabled(&decoded.auth) && auth::was_enabled(replay).await?,
         // The empty key is the placeholder that a restore with `--bump-revision` leaves.
         key_count: index.live.keys().filter(|key| !key.is_empty()).count(),
         lease_count: leases.len(),
@@ -109,32 +115,6 @@ pub(crate) async fn write_snapshot(
     replay.run("revisions written", &mut copier).await?;
     copier.finish(&buckets)?;
     Ok(restored)
-}
-
-/// Compares the base's auth version with the last one that the archiver saw up to the restore
-/// point.
-async fn has_stale_users(replay: &Replay<'_>) -> Result<bool> {
-    let Replay { archive, target, base, .. } = replay;
-    let time_ms = match target.point {
-        RecoveryPoint::Time(time) => time.0,
-        RecoveryPoint::Latest | RecoveryPoint::Revision(_) => i64::MAX,
-    };
-
-    let segments = &target.generation.segments;
-    let name = segments
-        .iter()
-        .rfind(|name| name.from.revision <= target.revision && name.earliest.0 <= time_ms);
-    let Some(name) = name else { return Ok(false) };
-    let marks = match archive.read_covering(*name).await {
-        Ok((_, segment)) => segment.auth_marks,
-        // This segment is not needed to restore the keys, so its loss must not fail the restore.
-        Err(error) if error.is_corruption() => return Ok(false),
-        Err(error) => return Err(error),
-    };
-
-    let last =
-        marks.iter().rfind(|mark| mark.revision <= target.revision && mark.time_ms <= time_ms);
-    Ok(last.is_some_and(|mark| mark.time_ms >= base.id.time.0 && mark.version != base.auth_version))
 }
 
 /// A record that goes into the snapshot.

@@ -11,6 +11,7 @@
 //! | `DETCD_PROGRAM` | Server to archive instead of this build, such as etcd |
 //! | `DETCD_ETCD` | etcd binary for booting restored snapshots; `etcdutl` must be next to it |
 
+mod auth;
 mod continuity;
 mod faults;
 mod health;
@@ -19,6 +20,7 @@ mod kills;
 mod large;
 mod mock_bucket;
 mod mount;
+mod output;
 mod recovery;
 mod restore;
 mod s3;

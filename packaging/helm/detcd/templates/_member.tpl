@@ -66,6 +66,9 @@ spec:
         {{- with .Values.archive.restoreGeneration }}
         - --generation={{ . }}
         {{- end }}
+        {{- if .Values.archive.restoreAllowAuthDisabled }}
+        - --allow-auth-disabled
+        {{- end }}
       volumeMounts: {{- include "detcd.archiveMounts" . | nindent 8 }}
     {{- end }}
     - name: restore

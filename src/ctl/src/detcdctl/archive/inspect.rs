@@ -5,16 +5,18 @@ use super::target::{self, Scratch};
 use super::time_args;
 use super::values::Decoder;
 use crate::detcdctl::args::bytes;
-use crate::detcdctl::commands::keys::print_range;
+use crate::detcdctl::commands::keys::render_range;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::output::quoting::quote;
-use crate::detcdctl::output::{Format, Output, json};
+use crate::detcdctl::output::{self, Format, Output, json};
+use crate::escape::printable_lines;
 use bytes::Bytes;
 use clap::Args;
 use detcd_archive::{Change, Keys, RecoveryPoint, read_snapshot};
 use detcd_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 use detcd_proto::mvccpb::event::EventType;
 use detcd_proto::mvccpb::{Event, KeyValue};
+use std::io::{self, IsTerminal};
 
 const GET_HELP: &str = "\
 Examples:
@@ -116,7 +118,14 @@ pub(super) async fn get(args: Get, output: Output) -> Result<()> {
     }
     let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
     let response = RangeResponse { header, count: kvs.len() as i64, kvs, more: false };
-    print_range(output, &response, args.print_value_only);
+
+    // A pipe or a file gets the exact bytes, as from `get`.
+    let bytes = render_range(output, &response, args.print_value_only);
+    if io::stdout().is_terminal() {
+        print!("{}", printable_lines(&String::from_utf8_lossy(&bytes)));
+    } else {
+        output::print(&bytes);
+    }
     Ok(())
 }
 

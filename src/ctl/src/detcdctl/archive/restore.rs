@@ -3,7 +3,9 @@
 use super::target::{self, Scratch};
 use super::time_args;
 use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::output::quoting::printable;
 use crate::detcdctl::partial_file::PartialFile;
+use crate::escape::shell_word;
 use clap::Args;
 use detcd_archive::{FALLBACK_TTL_SECS, Generation, RecoveryPoint, RestoreTarget, Restored};
 use std::path::{Path, PathBuf};
@@ -35,15 +37,15 @@ pub(crate) struct Restore {
     /// Generation to use if the time or revision is ambiguous (see `archive list`).
     #[arg(long, alias = "timeline")]
     generation: Option<i64>,
+    /// Write the snapshot even if it has authentication disabled and the cluster had it enabled.
+    #[arg(long)]
+    allow_auth_disabled: bool,
     #[command(flatten)]
     scratch: Scratch,
 }
 
 pub(super) async fn run(args: Restore) -> Result<()> {
-    let file = args.file.display();
-    if args.file.symlink_metadata().is_ok() {
-        return Err(Failure::of(format!("{file} already exists: choose another name")).explained());
-    }
+    check_absent(&args.file)?;
 
     let scratch = args.scratch.or(args.file.parent().unwrap_or(Path::new(".")));
     let archive = target::open(&args.archive, &scratch)?;
@@ -53,15 +55,37 @@ pub(super) async fn run(args: Restore) -> Result<()> {
 
     let mut part = PartialFile::create(&args.file)?;
     let restored = archive.restore(&target, &mut |bytes| part.append(bytes)).await?;
+    if restored.disables_auth && !args.allow_auth_disabled {
+        let text = format!(
+            "the cluster had authentication enabled, but the base snapshot of {} does not, so \
+             any client could read the restored data. Choose a point after a later base (see \
+             `archive list`), or pass --allow-auth-disabled and run `auth enable` before clients \
+             can connect",
+            restored.base.id.time
+        );
+        return Err(Failure::of(text).explained());
+    }
+
+    // The restore may have taken minutes.
+    check_absent(&args.file)?;
     part.publish()?;
 
     print_summary(&args.file, &target, &restored);
     println!(
         "Clients may have seen later revisions, so restore it on each member with:\n  detcdctl \
-         snapshot restore {file} --bump-revision {} --mark-compacted ...",
+         snapshot restore {} --bump-revision {} --mark-compacted ...",
+        shell_word(&args.file.to_string_lossy()),
         highest - target.revision + BUMP_MARGIN
     );
     println!("Then start the archiver with --allow-new-cluster.");
+    Ok(())
+}
+
+fn check_absent(file: &Path) -> Result<()> {
+    if file.symlink_metadata().is_ok() {
+        let text = format!("{} already exists: choose another name", file.display());
+        return Err(Failure::of(printable(&text)).explained());
+    }
     Ok(())
 }
 
@@ -69,7 +93,7 @@ fn print_summary(file: &Path, target: &RestoreTarget, restored: &Restored) {
     let RestoreTarget { generation, revision, .. } = target;
     println!(
         "{}: revision {revision} of generation {}, with {} keys and {} leases",
-        file.display(),
+        printable(&file.to_string_lossy()),
         generation.id.number,
         restored.key_count,
         restored.lease_count
@@ -82,6 +106,11 @@ fn print_summary(file: &Path, target: &RestoreTarget, restored: &Restored) {
     println!("Users and roles are as of {}.", restored.base.id.time);
     println!("Leases without keys are omitted.");
 
+    if restored.disables_auth {
+        eprintln!(
+            "Warning: the snapshot has authentication disabled: enable it after the restore."
+        );
+    }
     if restored.has_stale_users {
         eprintln!(
             "Warning: users, roles or authentication changed after {}. The snapshot does not \

@@ -2,6 +2,7 @@
 
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::output::quoting::quote;
+use crate::escape::printable_lines;
 use clap::Args;
 use detcd_proto::mvccpb::KeyValue;
 use similar::TextDiff;
@@ -88,12 +89,12 @@ fn lines(value: &[u8]) -> String {
     if let Ok(json) = serde_json::from_slice::<serde_json::Value>(value)
         && (json.is_object() || json.is_array())
     {
-        return format!("{json:#}\n");
+        return printable_lines(&format!("{json:#}\n"));
     }
     if let Ok(text) = std::str::from_utf8(value)
         && !text.chars().any(|letter| letter.is_control() && !letter.is_whitespace())
     {
-        return format!("{text}\n");
+        return printable_lines(text) + "\n";
     }
     let readable = value.split(|byte| !(b' '..=b'~').contains(byte));
     let readable = readable.filter(|part| part.len() >= TEXT_BYTES_MIN);
