@@ -11,7 +11,8 @@ use crate::{
 };
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, CommandFactory, FromArgMatches, Parser};
-use detcd_timeline::{PAGE_FILE, printable};
+use detcd_env::escape::printable;
+use detcd_timeline::PAGE_FILE;
 use sim_fuzzers::raft;
 use sim_machine::random::SimRng;
 use sim_plan::Plan;

@@ -3,11 +3,12 @@
 use crate::run;
 use anyhow::{Context, Result};
 use detcd_env::RealDisk;
+use detcd_env::escape::printable;
 use detcd_env::text::decode;
 use detcd_env::utc;
 use detcd_timeline::diagnosis::diagnose;
 use detcd_timeline::record::{EventKind, Record};
-use detcd_timeline::{Timeline, build_timeline, format_duration, merge, printable, recording};
+use detcd_timeline::{Timeline, build_timeline, format_duration, merge, recording};
 use futures::executor::block_on;
 use sim_check::expectation;
 use sim_plan::Plan;

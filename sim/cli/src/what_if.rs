@@ -150,7 +150,7 @@ pub(crate) fn compare(incident: &Incident, changes: &[Change], seeds: u64) -> Re
     let longer_by_ms = options.election_ms.saturating_sub(original.options.election_ms);
     add_margins(&mut original, 2 * longer_by_ms);
 
-    let mut text = format!("# {}\nseeds: {seeds}\n", detcd_timeline::printable(&incident.name));
+    let mut text = format!("# {}\nseeds: {seeds}\n", detcd_env::escape::printable(&incident.name));
     for Change { setting, value } in changes {
         let before = setting.value_in(&original);
         text += &format!("{}: {value} instead of {before}\n", setting.name());

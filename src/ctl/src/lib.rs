@@ -12,7 +12,6 @@ mod backups;
 mod command_line;
 pub mod detcdctl;
 pub mod detcdutl;
-mod escape;
 mod help;
 mod local_error;
 mod local_hint;

@@ -8,7 +8,7 @@
 //! pass a user's escape sequences to the terminal. Colors, and data that etcdctl prints verbatim,
 //! must go through [`write`].
 
-use crate::escape::printable_lines;
+use detcd_env::escape::printable_lines;
 use std::io::{ErrorKind, Write};
 
 /// The exit code that a shell reports for SIGPIPE (13), which is what terminates etcd's tools.

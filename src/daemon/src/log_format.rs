@@ -1,7 +1,7 @@
 //! Log lines as etcd writes them: `level`, `ts`, `caller`, `msg`, and then the fields.
 
 use detcd_env::Clock;
-use detcd_env::log::escape_controls;
+use detcd_env::escape::printable;
 use detcd_env::utc;
 use serde_json::Value;
 use std::fmt::{Debug, Write};
@@ -43,15 +43,15 @@ impl Format {
     /// Formats one log line with the current time, as JSON or for a console.
     fn text(&self, level: &str, caller: &str, Line { message, fields }: Line) -> String {
         let ts = utc(u64::try_from(self.clock.wall().as_micros()).unwrap_or(u64::MAX));
-        let fields = escape_controls(&fields);
+        let fields = printable(&fields);
         if self.is_json {
             let head = format!(r#""level":"{level}","ts":"{ts}","caller":"{caller}""#);
-            let message = escape_controls(&Value::from(message).to_string());
+            let message = printable(&Value::from(message).to_string());
             return format!("{{{head},\"msg\":{message}{fields}}}");
         }
 
         // A message may contain a client's input. A line feed in it could forge a log line.
-        let message = escape_controls(&message.replace(char::is_control, " "));
+        let message = printable(&message.replace(char::is_control, " "));
         let fields = fields.strip_prefix(',').map(|fields| format!("\t{{{fields}}}"));
         format!("{ts}\t{level}\t{caller}\t{message}{}", fields.unwrap_or_default())
     }

@@ -24,6 +24,7 @@ pub mod descriptors;
 mod disk;
 mod disk_monitor;
 mod disk_threads;
+pub mod escape;
 pub mod flight;
 mod held_directory;
 mod large_files;

@@ -25,5 +25,5 @@ mod timeline;
 pub use builder::build_timeline;
 pub use merge::merge;
 pub use page::{PAGE_FILE, live_page, page};
-pub use text::{printable, render_text};
+pub use text::render_text;
 pub use timeline::{Arrow, Leadership, Micros, Outage, Timeline, format_duration};

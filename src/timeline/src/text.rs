@@ -4,6 +4,7 @@ use crate::timeline::{
     LEADER_TRANSFER_MAX, MarkKind, Micros, Outage, Timeline, ViolationMarker, format_duration,
     pluralize,
 };
+use detcd_env::escape::printable;
 use detcd_env::utc;
 use std::collections::BTreeMap;
 
@@ -39,12 +40,7 @@ pub fn render_text(timeline: &Timeline) -> String {
     out
 }
 
-/// Replaces control characters with spaces, so that text from a recording or a plan can neither
-/// start a new line nor inject terminal escapes.
-pub fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
-}
-
+/// Adds a line. Text from a recording or a plan can neither start another nor inject escapes.
 fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
     *out += &printable(&text.to_string());
     out.push('\n');

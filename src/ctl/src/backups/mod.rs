@@ -5,13 +5,13 @@ mod restore_lock;
 pub(crate) mod table;
 pub(crate) mod target;
 
-use crate::escape::shell_word;
 use crate::help::examples;
 use crate::local_error::{LocalError, prefixed};
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use detcd_config::settings::parse_cluster;
 use detcd_config::url::Url;
+use detcd_env::escape::shell_word;
 use detcd_env::{Disk, RealDisk, Resolver};
 use detcd_net::check_advertised;
 use detcd_state::mvcc::HashResult;

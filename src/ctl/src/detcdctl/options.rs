@@ -8,7 +8,6 @@ use crate::detcdctl::list_flag;
 use crate::detcdctl::output::background::BackgroundWriter;
 use crate::detcdctl::output::{Format, Output};
 use crate::detcdctl::password::ask_password;
-use crate::escape::printable;
 use clap::error::ContextKind;
 use clap::parser::ValueSource;
 use clap::{
@@ -17,6 +16,7 @@ use clap::{
 use detcd_client::{Client, Config, Rpc};
 use detcd_config::duration;
 use detcd_config::go_syntax::{parse_bool, parse_int};
+use detcd_env::escape::printable;
 use std::env;
 use std::error::Error;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use crate::detcdctl::failure::cause::BadArgument;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::input::{Lines, Stdin};
-use crate::escape::printable;
+use detcd_env::escape::printable;
 use std::io::{self, BufReader, ErrorKind, IsTerminal};
 
 /// The size limit of the input. bcrypt accepts passwords of up to 72 bytes.

@@ -1,7 +1,7 @@
 //! Formats log entry contents as human-readable text, or as JSON with base64 bytes like etcd.
 
-use crate::escape::printable;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use detcd_env::escape::printable;
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::raftpb::{ConfChange, LeaseRemaining, Member};
 use detcd_state::apply::operations;

@@ -5,9 +5,10 @@ use crate::local_error::prefixed;
 use anyhow::Result;
 use clap::Args;
 use detcd_env::RealDisk;
+use detcd_env::escape::printable;
 use detcd_timeline::diagnosis::diagnose;
 use detcd_timeline::recording::read;
-use detcd_timeline::{PAGE_FILE, build_timeline, merge, page, printable, render_text};
+use detcd_timeline::{PAGE_FILE, build_timeline, merge, page, render_text};
 use std::io::{self, Write};
 use std::path::PathBuf;
 

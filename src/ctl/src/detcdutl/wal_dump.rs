@@ -1,11 +1,11 @@
 //! `detcdutl wal dump`: prints a member's WAL records in write order, like `etcd-dump-logs`.
 
 use crate::detcdutl::display_value::{DisplayValue, conf_change, request};
-use crate::escape::printable;
 use crate::local_error::prefixed;
 use anyhow::{Result, bail};
 use clap::{ArgGroup, Args, Subcommand};
 use detcd_env::RealDisk;
+use detcd_env::escape::printable;
 use detcd_proto::raftpb;
 use detcd_raft::{Entry, EntryKind, HardState};
 use detcd_state::apply::request::try_decode;

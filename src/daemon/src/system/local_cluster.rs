@@ -1,6 +1,7 @@
 //! `detcd local-cluster`: runs several members on this machine, for experiments.
 
 use clap::{Parser, value_parser};
+use detcd_env::escape::shell_word;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{self, Write};
 use std::net::TcpListener;
@@ -140,7 +141,7 @@ fn command(plan: &Plan, cluster: &str) -> io::Result<Command> {
 /// The command as text, to be typed in a shell.
 fn shell_command(command: &Command) -> String {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
-    words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
+    words.map(|word| shell_word(&word.to_string_lossy())).collect::<Vec<_>>().join(" ")
 }
 
 /// The client command to suggest to the user: `detcdctl` from the PATH, through cargo, or next to

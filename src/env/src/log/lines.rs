@@ -1,6 +1,7 @@
 //! A bounded queue of log lines for one output.
 
-use super::{Output, StreamOutput, escape_controls};
+use super::{Output, StreamOutput};
+use crate::escape::printable;
 use futures::executor::block_on;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -207,7 +208,7 @@ pub fn print_last(text: &str, limit: Duration) {
 
 fn print_line(text: &str) -> io::Result<()> {
     // The message may quote a file's contents or another member's name.
-    let lines: String = text.split('\n').map(|line| escape_controls(line) + "\n").collect();
+    let lines: String = text.split('\n').map(|line| printable(line) + "\n").collect();
     block_on(StreamOutput::stderr().write(&lines))
 }
 

@@ -7,7 +7,6 @@
 //! The real outputs block, so [`Lines::start`] drains on a thread of its own. [`MemOutput`] fails
 //! and stalls without blocking, so a test or a simulation runs [`Lines::drain`] as a task.
 
-mod escape;
 mod file;
 mod journal;
 mod lines;
@@ -15,7 +14,6 @@ mod mem_output;
 mod rotation;
 mod stream;
 
-pub use escape::escape_controls;
 pub use file::FileOutput;
 pub use journal::Journal;
 pub use lines::{Lines, print_last};

@@ -5,8 +5,8 @@ use crate::api::table::RPCS;
 use crate::http::health::{self, Check, Pages};
 use crate::http::page_table::{self, Flight, Page};
 use crate::http::process;
+use detcd_env::escape::printable;
 use detcd_env::flight::FlightReader;
-use detcd_env::log::escape_controls;
 use detcd_proto::ETCD_VERSION;
 use detcd_proto::etcdserverpb::AlarmType;
 use detcd_server::admission::Port;
@@ -185,7 +185,7 @@ pub(crate) fn serve_starting<B>(
         }
         Some(Page::Health) => unhealthy(&reason),
         Some(Page::Probe("livez", _)) => reply(StatusCode::OK, TEXT, "ok\n".to_string()),
-        _ => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, escape_controls(&reason) + "\n"),
+        _ => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, printable(&reason) + "\n"),
     })
 }
 
@@ -268,7 +268,7 @@ fn version(pages: &Pages) -> String {
 
 /// Formats JSON that contains names, which `curl` may print to a terminal.
 fn json_line(value: &serde_json::Value) -> String {
-    escape_controls(&value.to_string()) + "\n"
+    printable(&value.to_string()) + "\n"
 }
 
 fn state_json(state: MemberState, name: &str) -> serde_json::Value {

@@ -15,7 +15,8 @@ use crate::handle::Handle;
 use crate::metrics::CODES;
 use crate::state::State;
 use bytes::Bytes;
-use detcd_env::log::{Lines, escape_controls};
+use detcd_env::escape::printable;
+use detcd_env::log::Lines;
 use detcd_env::utc;
 use detcd_env::{Clock, MonotonicTime};
 use detcd_proto::{Error, denies_access, to_status};
@@ -233,7 +234,7 @@ impl Record {
             took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
         };
         let json = serde_json::to_string(&line).expect("audit line should serialize to JSON");
-        file.push(escape_controls(&json));
+        file.push(printable(&json));
     }
 }
 

@@ -1,7 +1,7 @@
 //! The parts of the input that a timeline leaves out.
 
-use crate::text::printable;
 use crate::timeline::pluralize;
+use detcd_env::escape::printable;
 use std::fmt;
 use std::io;
 use std::path::PathBuf;

@@ -2,8 +2,8 @@
 
 use crate::backups::table::size;
 use crate::detcdctl::output::progress_bar;
-use crate::detcdctl::output::quoting::printable;
 use detcd_archive::Event;
+use detcd_env::escape::printable;
 use detcd_env::locks::Mutex;
 use detcd_env::log::{Lines, StreamOutput};
 use indicatif::ProgressBar;

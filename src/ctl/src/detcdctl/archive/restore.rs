@@ -3,11 +3,11 @@
 use super::target::{self, Scratch};
 use super::time_args;
 use crate::detcdctl::failure::{Failure, Result};
-use crate::detcdctl::output::quoting::printable;
 use crate::detcdctl::partial_file::PartialFile;
-use crate::escape::shell_word;
 use clap::Args;
 use detcd_archive::{FALLBACK_TTL_SECS, Generation, RecoveryPoint, RestoreTarget, Restored};
+use detcd_env::escape::printable;
+use detcd_env::escape::shell_word;
 use std::path::{Path, PathBuf};
 
 /// How far past the archive the recommended revision bump goes, to cover unarchived revisions.

@@ -2,9 +2,10 @@
 
 use super::s3_http::Transport;
 use crate::detcdctl::failure::{Failure, Result};
-use crate::detcdctl::output::quoting::{printable, quote};
+use crate::detcdctl::output::quoting::quote;
 use bytes::Bytes;
 use detcd_archive::Store;
+use detcd_env::escape::printable;
 use futures::future::BoxFuture;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::path::{self, Path};

@@ -2,8 +2,8 @@
 
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::output::quoting::quote;
-use crate::escape::printable_lines;
 use clap::Args;
+use detcd_env::escape::printable_lines;
 use detcd_proto::mvccpb::KeyValue;
 use similar::TextDiff;
 use std::process::Stdio;

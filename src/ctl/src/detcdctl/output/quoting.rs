@@ -1,7 +1,6 @@
 //! Go-style string quoting, and splitting lines into words.
 
-use crate::escape::is_unprintable;
-pub(crate) use crate::escape::printable;
+use detcd_env::escape::is_unprintable;
 
 /// Quotes bytes like Go's `%q`.
 pub(crate) fn quote(bytes: &[u8]) -> String {

@@ -2,7 +2,7 @@
 
 use super::report::{Condition, Report};
 use super::verdict::{Verdict, newest_intact};
-use crate::escape::{printable, shell_word};
+use detcd_env::escape::{printable, shell_word};
 
 pub(super) fn print_report(report: &Report) {
     println!("member   {report}");

@@ -8,7 +8,7 @@ mod report;
 mod verdict;
 
 use crate::detcdutl::stopped_member::OpenError;
-use crate::escape::shell_word;
+use detcd_env::escape::shell_word;
 use detcd_env::text;
 use report::Report;
 use std::path::{Path, PathBuf};

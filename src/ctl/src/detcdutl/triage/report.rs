@@ -1,7 +1,7 @@
 //! `Report`: what triage needs to know about one data directory.
 
 use crate::detcdutl::stopped_member::{Access, OpenError, StoppedMember};
-use crate::escape::printable;
+use detcd_env::escape::printable;
 use detcd_raft::{EntryKind, Index, Loss, Term};
 use detcd_state::apply::recorded_members;
 use detcd_state::apply::request::{self, Op};

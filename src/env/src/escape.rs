@@ -2,17 +2,17 @@
 
 /// Whether a terminal may act on this character instead of showing it. Besides the control
 /// characters, this covers Unicode's line separators and text direction overrides.
-pub(crate) fn is_unprintable(letter: char) -> bool {
+pub fn is_unprintable(letter: char) -> bool {
     letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Escapes all unprintable characters, so that `text` also stays on one line.
-pub(crate) fn printable(text: &str) -> String {
+pub fn printable(text: &str) -> String {
     escape_except(text, &[])
 }
 
 /// Like [`printable`], but keeps newlines and tabs.
-pub(crate) fn printable_lines(text: &str) -> String {
+pub fn printable_lines(text: &str) -> String {
     escape_except(text, &['\n', '\t'])
 }
 
@@ -30,7 +30,7 @@ fn escape_except(text: &str, kept: &[char]) -> String {
 }
 
 /// Quotes a word, if necessary, for a command that the user will paste into a shell.
-pub(crate) fn shell_word(word: &str) -> String {
+pub fn shell_word(word: &str) -> String {
     let is_plain = |letter: char| letter.is_alphanumeric() || "/._-,:=".contains(letter);
     if word.starts_with(|first| first != '=') && word.chars().all(is_plain) {
         word.to_string()
@@ -39,5 +39,15 @@ pub(crate) fn shell_word(word: &str) -> String {
         format!("$'{}'", word.as_bytes().escape_ascii())
     } else {
         format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_control_characters_are_escaped() {
+        assert_eq!(printable("\u{e9}\\\"\n\x7f\u{9b}"), "\u{e9}\\\"\\u000a\\u007f\\u009b");
     }
 }
