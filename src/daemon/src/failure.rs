@@ -28,9 +28,12 @@ impl From<StartError> for DaemonError {
     /// Errors that leave the data intact are logged at `error` level, because Bitnami's image
     /// deletes the data directory after a `fatal` line.
     fn from(error: StartError) -> DaemonError {
-        use StartError::{Config, Halted, Removed, SeveralClusters};
+        use StartError::{Config, Halted, OtherCluster, Removed, SeveralClusters};
 
-        let is_refusal = matches!(error, Config(_) | Halted(_) | Removed(_) | SeveralClusters(_));
+        let is_refusal = matches!(
+            error,
+            Config(_) | Halted(_) | OtherCluster(_) | Removed(_) | SeveralClusters(_)
+        );
         DaemonError {
             code: if is_refusal { EXIT_UNSAFE } else { EXIT_FAILED },
             level: if error.is_data_intact() { "error" } else { "fatal" },

@@ -258,7 +258,8 @@ async fn rebuilt_machine_does_not_serve_the_store_of_a_lone_start() {
 
     for state in ["--initial-cluster-state=existing", "--initial-cluster-state=new"] {
         assert_start_fails(&mut cluster, 2, &[state], "expects a member at this peer URL");
-        assert!(!cluster.log(2).unwrap().contains("renaming"));
+        let log = cluster.log(2).unwrap();
+        assert!(!log.contains("renaming") && !log.contains("fatal"), "{log}");
     }
 
     // Silence permits the start, because disaster recovery depends on it.

@@ -271,11 +271,13 @@ impl Slot {
 
         let slot = self.clone();
         machine.on_start_error = Box::new(move |error| {
-            use StartError::{Config, Halted, Removed, SeveralClusters};
+            use StartError::{Config, Halted, OtherCluster, Removed, SeveralClusters};
             let mut state = slot.state();
             state.start_error = Some(error.into());
-            state.has_refused_to_start =
-                matches!(error, Config(_) | Halted(_) | Removed(_) | SeveralClusters(_));
+            state.has_refused_to_start = matches!(
+                error,
+                Config(_) | Halted(_) | OtherCluster(_) | Removed(_) | SeveralClusters(_)
+            );
         });
 
         let slot = self.clone();

@@ -276,7 +276,7 @@ pub(crate) async fn check_no_other_cluster(
     let own_urls = config.peer_urls();
     let Some((url, info)) = peers.running_conflict(own_metadata, &own_urls) else { return Ok(()) };
 
-    Err(StartError::Config(format!(
+    Err(StartError::OtherCluster(format!(
         "{dir} belongs to member {id:x} of cluster {own:x}, but {url} in --initial-cluster is a \
          member of cluster {other:x}, which has a leader and expects a member at this peer URL. \
          This machine may have been started without its configuration, or rejoined with the wrong \

@@ -17,6 +17,9 @@ pub enum StartError {
     /// The configuration conflicts with the data or with the other members, so starting is unsafe.
     #[error("{0}")]
     Config(String),
+    /// The configured peers run another cluster, which expects a member at this peer URL.
+    #[error("{0}")]
+    OtherCluster(String),
     /// A new member could not fetch the member list from any peer, for the given reasons.
     #[error(
         "cannot fetch cluster info from peer urls: could not retrieve cluster information from the \
@@ -70,6 +73,7 @@ impl StartError {
             StartError::EtcdDataDir(_)
             | StartError::Unsupported(_)
             | StartError::Halted(_)
+            | StartError::OtherCluster(_)
             | StartError::Memory(_) => true,
             StartError::Storage(error) => {
                 error.is_unsupported()
