@@ -176,3 +176,22 @@ fn restarts_after_a_compaction_at_the_last_revision_continue_the_generation() ->
     assert_eq!(testbed.start_archiver(FLAGS)?.metric("generation")?, 1.0);
     Ok(())
 }
+
+/// Staging has the same IDs and a longer log, and has compacted the last archived revision. Its
+/// archiver must not take over, or retention would eventually delete production's generation.
+#[test]
+fn cluster_with_other_old_keys_is_not_mistaken_for_a_gap() -> Result<()> {
+    let mut testbed = Testbed::start(1)?;
+    testbed.client.put("owner", "production")?;
+    testbed.start_archiver(FLAGS)?.stop()?;
+
+    testbed.cluster.kill(0)?;
+    testbed.cluster.wipe(0)?;
+    start_with_long_log(&mut testbed, 0, &[])?;
+    testbed.client.put("owner", "staging")?;
+    let revision = write_ten(&mut testbed.client, "key", "value")?;
+    testbed.client.call(CompactionRequest { revision, physical: true })?;
+
+    let archiver = testbed.spawn_archiver(FLAGS)?;
+    expect_divergence(&mut testbed, archiver)
+}

@@ -37,7 +37,36 @@ pub(super) async fn compare(
     generation: GenerationId,
     revision: i64,
 ) -> Result<()> {
-    try_compare(context, client, generation, revision).await.map_err(|error| match error {
+    try_compare(context, client, generation, revision).await.map_err(classify)
+}
+
+/// Like [`compare`] for a `revision` that the member has compacted, so that only the keys that have
+/// not changed since can be compared. Success does not prove that the histories are the same.
+pub(super) async fn compare_unchanged_keys(
+    context: &Context,
+    client: &mut Client,
+    generation: GenerationId,
+    revision: i64,
+) -> Result<()> {
+    let comparison = async {
+        let target = locate(context, generation, revision).await?;
+        let replay = Replay::open(&context.archive, &target).await?;
+        let mut archived = ArchivedHistory::default();
+        replay.run("revisions compared", &mut archived).await?;
+
+        let mut has_diverged = false;
+        scan_keys(client, 0, |record| {
+            has_diverged |= record.revision.main <= revision && !archived.has_live(record);
+        })
+        .await?;
+        if has_diverged { Err(Error::Diverged(revision)) } else { Ok(()) }
+    };
+    comparison.await.map_err(classify)
+}
+
+/// Wraps the errors that a retry is unlikely to fix in [`Error::Unverifiable`].
+fn classify(error: Error) -> Error {
+    match error {
         Error::NoGeneration(_)
         | Error::NoBase(_)
         | Error::Snapshot(_)
@@ -47,7 +76,16 @@ pub(super) async fn compare(
         | Error::Cluster(detcd_client::Error::Timeout) => Error::Unverifiable(Box::new(error)),
         _ if error.is_corruption() => Error::Unverifiable(Box::new(error)),
         _ => error,
-    })
+    }
+}
+
+/// Finds `revision` in the archive, and checks that the scratch directory has room for a base.
+async fn locate(context: &Context, id: GenerationId, revision: i64) -> Result<RestoreTarget> {
+    let catalog = context.archive.catalog().await?;
+    let generation = catalog.generation(id).ok_or(Error::NoGeneration(id.number))?.clone();
+    let newest = generation.bases.last().ok_or(Error::NoBase(id.number))?;
+    context.archive.check_scratch_space(newest.size_bytes as u64).await?;
+    Ok(RestoreTarget { generation, revision, point: RecoveryPoint::Latest })
 }
 
 async fn try_compare(
@@ -56,13 +94,8 @@ async fn try_compare(
     id: GenerationId,
     revision: i64,
 ) -> Result<()> {
-    let archive = &context.archive;
-    let catalog = archive.catalog().await?;
-    let generation = catalog.generation(id).ok_or(Error::NoGeneration(id.number))?.clone();
-    let newest = generation.bases.last().ok_or(Error::NoBase(id.number))?;
-    archive.check_scratch_space(newest.size_bytes as u64).await?;
-    let target = RestoreTarget { generation, revision, point: RecoveryPoint::Latest };
-    let replay = Replay::open(archive, &target).await?;
+    let target = locate(context, id, revision).await?;
+    let replay = Replay::open(&context.archive, &target).await?;
 
     // Both sides have all events of the revisions after their own last compaction.
     let lowest = (revision - REVISIONS_MAX).max(replay.base.compact_revision).clamp(1, revision);
@@ -70,7 +103,9 @@ async fn try_compare(
     let mut archived = ArchivedHistory { events_after, ..ArchivedHistory::default() };
     replay.run("revisions compared", &mut archived).await?;
 
-    if digest_keys(client, revision).await? != archived.keys_digest()
+    let mut keys = 0_u128;
+    scan_keys(client, revision, |record| keys = keys.wrapping_add(digest_record(record))).await?;
+    if keys != archived.keys_digest()
         || digest_events(context, client, id, events_after, revision).await? != archived.events
     {
         return Err(Error::Diverged(revision));
@@ -89,6 +124,10 @@ struct ArchivedHistory {
 }
 
 impl ArchivedHistory {
+    fn has_live(&self, record: &Record) -> bool {
+        self.keys.get(&digest_parts(&[&record.key])) == Some(&digest_record(record))
+    }
+
     fn keys_digest(&self) -> u128 {
         self.keys.values().fold(0, |sum, digest| sum.wrapping_add(*digest))
     }
@@ -115,16 +154,15 @@ impl Visitor for ArchivedHistory {
     }
 }
 
-/// Sums the digests of the member's keys as of `revision`.
-async fn digest_keys(client: &mut Client, revision: i64) -> Result<u128> {
+/// Visits all of the member's keys as of `revision`, where 0 means the current revision.
+async fn scan_keys(
+    client: &mut Client,
+    revision: i64,
+    mut visit: impl FnMut(&Record) + Send,
+) -> Result<()> {
     let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
-    let mut sum = 0_u128;
-    cluster::scan(client, RangeRequest { revision, ..all }, &mut |kv| {
-        let put = Event { kv: Some(kv), ..Event::default() };
-        sum = sum.wrapping_add(digest_record(&to_record(put, 0)));
-    })
-    .await?;
-    Ok(sum)
+    let mut visit_put = |kv| visit(&to_record(Event { kv: Some(kv), ..Event::default() }, 0));
+    cluster::scan(client, RangeRequest { revision, ..all }, &mut visit_put).await.map(drop)
 }
 
 /// Sums the digests of the member's events after revision `after`, up to and including `until`.

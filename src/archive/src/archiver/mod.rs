@@ -178,9 +178,18 @@ impl Archiver {
             Err(error) => return Err(error),
         };
 
-        // If nothing can be compared, the recorder begins a new generation.
-        match Session::open(&self.context, &mut tail, client, false).await {
-            Ok(_) | Err(Error::Compacted(_) | Error::TooLarge | Error::Unverifiable(_)) => Ok(()),
+        let context = &*self.context;
+        let revision = tail.revision();
+        let mut checked = Session::open(context, &mut tail, client.clone(), false).await.map(drop);
+        if matches!(checked, Err(Error::Compacted(_))) {
+            checked =
+                comparison::compare_unchanged_keys(context, &mut client, generation.id, revision)
+                    .await;
+        }
+
+        // If continuity cannot be proven, the recorder begins a new generation.
+        match checked {
+            Ok(()) | Err(Error::TooLarge | Error::Unverifiable(_)) => Ok(()),
             Err(error) => Err(error),
         }
     }
