@@ -12,7 +12,7 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// Retries a command until its output contains all of `texts`.
@@ -207,24 +207,61 @@ fn live_page_survives_endpoint_failure_and_rejects_foreign_hosts() {
     assert!(welcome.body.contains("timeline --live"), "{welcome:?}");
     assert_eq!(http::get(&member, "/").status, 404);
 
-    let mut command = Command::new(env!("CARGO_BIN_EXE_detcdctl"));
-    command.args(["--endpoints", &member, "timeline", "--live"]).stdout(Stdio::piped());
-    let mut live = scopeguard::guard(command.spawn().unwrap(), |mut live| {
-        harness::wait_or_kill(&mut live, Duration::ZERO).ok();
-    });
-    let line = BufReader::new(live.stdout.take().unwrap()).lines().next().unwrap().unwrap();
-    let url = line.split(' ').find(|word| word.starts_with("http://127.0.0.1:")).unwrap();
-    let url = url.trim_end_matches('/');
+    let live = LivePage::serve(&member);
+    let url = &live.address;
+    let data = format!("{}data", live.path);
 
-    assert!(http::get(url, "/").body.contains("<canvas"));
-    assert_eq!(http::Request::post(url, "/data").send().unwrap().status, 405);
+    assert!(http::get(url, &live.path).body.contains("<canvas"));
+    assert_eq!(http::Request::post(url, &data).send().unwrap().status, 405);
     for host in ["example.org", "localhost.example.org:80", "localhost:1@example.org"] {
-        assert_eq!(http::Request::get(url, "/data").host(host).send().unwrap().status, 421);
+        assert_eq!(http::Request::get(url, &data).host(host).send().unwrap().status, 421);
     }
 
     eventually(WAIT, "all is well", || {
-        http::get(url, "/data").body.contains("No member, disk or network faults")
+        http::get(url, &data).body.contains("No member, disk or network faults")
     });
     cluster.kill(0).unwrap();
-    eventually(WAIT, "it names m0", || http::get(url, "/data").body.contains("m0 is down"));
+    eventually(WAIT, "it names m0", || http::get(url, &data).body.contains("m0 is down"));
+}
+
+#[test]
+fn live_page_requires_the_token_in_its_url() {
+    let cluster = start(1, &[]);
+    let live = LivePage::serve(&cluster.endpoints()[0]);
+    let other = LivePage::serve(&cluster.endpoints()[0]);
+
+    for path in ["/", "/data", "//data", &other.path, &format!("{}data", other.path)] {
+        assert_eq!(http::get(&live.address, path).status, 403, "{path}");
+    }
+    assert_eq!(http::get(&live.address, &live.path).status, 200);
+}
+
+/// A running `timeline --live`, and the two parts of the URL that it printed.
+struct LivePage {
+    process: Child,
+    address: String,
+    path: String,
+}
+
+impl LivePage {
+    fn serve(endpoint: &str) -> LivePage {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_detcdctl"));
+        command.args(["--endpoints", endpoint, "timeline", "--live"]).stdout(Stdio::piped());
+        let process = command.spawn().unwrap();
+        let mut page = LivePage { process, address: String::new(), path: String::new() };
+
+        let mut lines = BufReader::new(page.process.stdout.take().unwrap()).lines();
+        let line = lines.next().unwrap().unwrap();
+        let url = line.split(' ').find_map(|word| word.strip_prefix("http://127.0.0.1:")).unwrap();
+        let (port, path) = url.split_once('/').unwrap();
+        page.address = format!("http://127.0.0.1:{port}");
+        page.path = format!("/{path}");
+        page
+    }
+}
+
+impl Drop for LivePage {
+    fn drop(&mut self) {
+        harness::wait_or_kill(&mut self.process, Duration::ZERO).ok();
+    }
 }

@@ -7,13 +7,14 @@ mod chromium;
 mod screen;
 
 use crate::support::settings;
-use anyhow::Result;
+use anyhow::{Context, Result};
 use chromium::Size;
 use detcd_client::{Client, Config};
 use detcd_proto::etcdserverpb::{PutRequest, RangeRequest};
 use harness::simulator::simulator;
 use harness::terminal::Terminal;
-use harness::{Cluster, Run, detcdctl, detcdutl, faults, free_ports, metrics, scratch_dir};
+use harness::{Cluster, Run, detcdctl, detcdutl, faults, metrics, scratch_dir};
+use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -112,12 +113,14 @@ pub(crate) fn live() -> Result<()> {
     let load = Load { prefix: "/registry/pods/web-", pause_ms: 100 };
     runtime.spawn(load.run(cluster.endpoints()));
 
-    let port = free_ports(1)?[0];
     let mut command = detcdctl(&cluster.members[0].client_url);
-    let server = command.args(["timeline", &format!("--live={port}")]).spawn()?;
-    let _server = scopeguard::guard(server, |mut server| {
+    let server = command.args(["timeline", "--live"]).stdout(Stdio::piped()).spawn()?;
+    let mut server = scopeguard::guard(server, |mut server| {
         drop(harness::wait_or_kill(&mut server, Duration::ZERO));
     });
+    let mut line = String::new();
+    BufReader::new(server.stdout.take().context("no stdout")?).read_line(&mut line)?;
+    let page = line.split(' ').find(|word| word.starts_with("http://")).context("no URL")?;
 
     thread::sleep(HEALTHY_TIME / 2);
     for (member, file) in cluster.members.iter().zip(&hang_files) {
@@ -128,7 +131,7 @@ pub(crate) fn live() -> Result<()> {
     thread::sleep(HEALTHY_TIME / 2);
 
     for (name, theme) in [("live", "light"), ("live-dark", "dark")] {
-        let url = format!("http://127.0.0.1:{port}/#theme={theme}");
+        let url = format!("{page}#theme={theme}");
         chromium::screenshot(&url, name, Size { width: 1280, height: 1000 })?;
         chromium::screenshot(&url, &format!("{name}-narrow"), Size { width: 500, height: 1500 })?;
     }

@@ -1,13 +1,15 @@
 //! Serves the timeline's page on the loopback interface, and keeps its data up to date.
 //!
 //! Requests are served only from the cached result, so a browser can't trigger any use of the
-//! user's certificate, and extra tabs add no load to the cluster.
+//! user's certificate, and extra tabs add no load to the cluster. Every local user can connect to
+//! the port, so all paths start with a random token that only the printed URL reveals.
 
 use super::panel::{MetricHistory, Panel};
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::probe::recordings::LiveRecordings;
 use bytes::Bytes;
 use detcd_client::Config;
+use detcd_env::{Secrets, SystemSecrets};
 use detcd_timeline::diagnosis::diagnose;
 use detcd_timeline::fetch::Depth;
 use detcd_timeline::{build_timeline, live_page, merge};
@@ -20,6 +22,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use std::convert::Infallible;
+use std::fmt;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
@@ -34,10 +37,35 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; \
                       connect-src 'self'; frame-ancestors 'none'";
 
-/// The bodies of `/` and `/data`.
+/// The bodies of `/TOKEN/` and `/TOKEN/data`.
 struct Content {
     page: Bytes,
     data: Bytes,
+}
+
+/// The secret first segment of every path.
+#[derive(Clone, Copy)]
+struct Token(u128);
+
+impl Token {
+    fn generate() -> Token {
+        let mut bytes = [0; 16];
+        SystemSecrets.fill(&mut bytes);
+        Token(u128::from_be_bytes(bytes))
+    }
+
+    /// The part of `path` after `/TOKEN/`, or `None` if the token is missing or wrong.
+    fn strip_from(self, path: &str) -> Option<&str> {
+        let (given, rest) = path.strip_prefix('/')?.split_once('/')?;
+        // Unlike a string comparison, this does not stop at the first wrong digit.
+        (u128::from_str_radix(given, 16) == Ok(self.0)).then_some(rest)
+    }
+}
+
+impl fmt::Display for Token {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        write!(formatter, "{:032x}", self.0)
+    }
 }
 
 /// Serves a live timeline of the most recent `window` until the process exits. If `port` is 0, a
@@ -50,11 +78,12 @@ pub(super) async fn serve(config: &Config, port: u16, window: Duration) -> Resul
     let mut recordings = LiveRecordings::new(config, window, Depth::Files);
     let mut metrics = MetricHistory::default();
     let (updates, content) = watch::channel(update(&mut recordings, &mut metrics).await);
+    let token = Token::generate();
     println!(
-        "Serving the live dashboard at http://{}/ (press Ctrl-C to stop)",
+        "Serving the live dashboard at http://{}/{token}/ (press Ctrl-C to stop)",
         listener.local_addr()?
     );
-    tokio::spawn(accept(listener, content));
+    tokio::spawn(accept(listener, token, content));
 
     loop {
         sleep(UPDATE_PAUSE).await;
@@ -77,19 +106,19 @@ async fn update(recordings: &mut LiveRecordings, metrics: &mut MetricHistory) ->
     Content { page: live_page(&timeline).into(), data: data.to_string().into() }
 }
 
-async fn accept(listener: TcpListener, content: watch::Receiver<Content>) {
+async fn accept(listener: TcpListener, token: Token, content: watch::Receiver<Content>) {
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::spawn(serve_connection(stream, content.clone()))),
+            Ok((stream, _)) => drop(tokio::spawn(serve_connection(stream, token, content.clone()))),
             // `accept` fails while file descriptors are exhausted.
             Err(_) => sleep(UPDATE_PAUSE).await,
         }
     }
 }
 
-async fn serve_connection(stream: TcpStream, content: watch::Receiver<Content>) {
+async fn serve_connection(stream: TcpStream, token: Token, content: watch::Receiver<Content>) {
     let service = service_fn(|request| {
-        std::future::ready(Ok::<_, Infallible>(respond(&request, &content.borrow())))
+        std::future::ready(Ok::<_, Infallible>(respond(&request, token, &content.borrow())))
     });
     let served =
         http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
@@ -97,16 +126,20 @@ async fn serve_connection(stream: TcpStream, content: watch::Receiver<Content>) 
     let _failed = timeout(CONNECTION_TIMEOUT, served).await;
 }
 
-fn respond<B>(request: &Request<B>, content: &Content) -> Response<Full<Bytes>> {
+fn respond<B>(request: &Request<B>, token: Token, content: &Content) -> Response<Full<Bytes>> {
     if !is_for_loopback(request) {
         return reject(StatusCode::MISDIRECTED_REQUEST);
     }
+    let Some(path) = token.strip_from(request.uri().path()) else {
+        let text = "Open the full URL that `detcdctl timeline --live` printed.\n";
+        return reply(StatusCode::FORBIDDEN, "text/plain", text.into());
+    };
     if request.method() != Method::GET {
         return reject(StatusCode::METHOD_NOT_ALLOWED);
     }
-    match request.uri().path() {
-        "/" => reply(StatusCode::OK, "text/html; charset=utf-8", content.page.clone()),
-        "/data" => reply(StatusCode::OK, "application/json", content.data.clone()),
+    match path {
+        "" => reply(StatusCode::OK, "text/html; charset=utf-8", content.page.clone()),
+        "data" => reply(StatusCode::OK, "application/json", content.data.clone()),
         _ => reject(StatusCode::NOT_FOUND),
     }
 }
