@@ -61,8 +61,7 @@ struct Flags {
     #[arg(long, default_value_t = true)]
     insecure_transport: bool,
     /// Timeout for short-running commands, such as get or put.
-    #[arg(long, value_name = "DURATION", default_value = COMMAND_TIMEOUT)]
-    #[arg(value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
     command_timeout: Duration,
     /// Timeout for each connection attempt.
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration)]
@@ -110,8 +109,6 @@ fn duration(text: &str) -> std::result::Result<Duration, InvalidDuration> {
 fn size(text: &str) -> std::result::Result<usize, &'static str> {
     parse_int(text).and_then(|size| size.max(0).try_into().ok()).ok_or("expected a size in bytes")
 }
-
-const COMMAND_TIMEOUT: &str = "5s";
 
 /// Stands in for a timeout that is disabled.
 pub(crate) const NEVER: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -259,12 +256,9 @@ fn parse(matches: &ArgMatches) -> Result<Flags> {
     for arg in command.get_arguments().filter(|arg| arg.get_id() != "insecure_discovery") {
         let id = arg.get_id().as_str();
         let long = arg.get_long().expect("each flag has a long name");
-        let mut values = raw_values(matches, id);
+        let values = raw_values(matches, id);
         if !is_given(matches, id) {
-            if env::var_os(variable(id)).is_some_and(|value| value.to_str().is_none()) {
-                return Err(Failure::usage(format!("{} is not valid UTF-8", variable(id))));
-            }
-            replace_if_malformed(&command, id, long, &mut values);
+            check_variable(&command, id, long)?;
         }
 
         // The last occurrence of a flag wins, except that endpoints accumulate.
@@ -276,20 +270,17 @@ fn parse(matches: &ArgMatches) -> Result<Flags> {
     Flags::from_arg_matches(&matches).map_err(invalid_value)
 }
 
-/// Replaces the malformed value of an environment variable with zero or false, as etcdctl does, so
-/// that `ETCDCTL_DIAL_TIMEOUT=3` does not break every command.
-fn replace_if_malformed(command: &Command, id: &str, long: &str, values: &mut [String]) {
-    if id == "endpoints" || env::var_os(variable(id)).is_none() {
-        return;
-    }
+/// Rejects a malformed environment variable by name. etcdctl uses zero or false instead, which for
+/// `ETCDCTL_DIAL_TIMEOUT=3` means no timeout at all.
+fn check_variable(command: &Command, id: &str, long: &str) -> Result<()> {
+    let name = variable(id);
+    let Some(value) = env::var_os(&name).filter(|value| !value.is_empty()) else { return Ok(()) };
+    let text =
+        value.to_str().ok_or_else(|| Failure::usage(format!("{name} is not valid UTF-8")))?;
 
-    // No command could succeed with a timeout of 0.
-    let replacement = if id == "command_timeout" { COMMAND_TIMEOUT } else { "0" };
-    for text in values {
-        if command.clone().try_get_matches_from([format!("--{long}={text}")]).is_err() {
-            eprintln!("Warning: {}={text:?} is invalid; using {replacement}", variable(id));
-            *text = replacement.to_string();
-        }
+    match command.clone().try_get_matches_from([format!("--{long}={text}")]) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(invalid_value(error).with_context(&format!("{name}: {{}}"))),
     }
 }
 

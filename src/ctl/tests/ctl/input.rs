@@ -165,3 +165,25 @@ fn variable_that_is_not_utf8_is_rejected_rather_than_ignored() {
     let output = command.env("ETCDCTL_CACERT", OsStr::from_bytes(b"\xff")).args(["get", "k"]).run();
     assert!(output.stderr.contains("ETCDCTL_CACERT is not valid UTF-8"), "{output}");
 }
+
+#[test]
+fn malformed_environment_variable_is_rejected() {
+    let cluster = start(1, &[]);
+    let url = &cluster.endpoints()[0];
+
+    for (name, value, valid_flag) in [
+        ("ETCDCTL_DIAL_TIMEOUT", "3", "--dial-timeout=3s"),
+        ("ETCDCTL_COMMAND_TIMEOUT", "30", "--command-timeout=30s"),
+        ("ETCDCTL_MAX_REQUEST_BYTES", "1M", "--max-request-bytes=1000"),
+        ("ETCDCTL_HEX", "on", "--hex"),
+    ] {
+        let output = detcdctl(url).env(name, value).args(["put", "key", "value"]).run();
+        assert_eq!(output.status.code(), Some(1), "{output}");
+        assert!(output.stderr.starts_with(&format!("Error: {name}: ")), "{output}");
+
+        // The variable is not parsed if it is empty, or if a flag overrides it.
+        detcdctl(url).env(name, "").args(["get", "key"]).run_ok();
+        detcdctl(url).env(name, value).args(["get", "key", valid_flag]).run_ok();
+    }
+    assert_eq!(stdout_of(url, "get key", ""), "");
+}
