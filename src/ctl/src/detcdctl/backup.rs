@@ -14,6 +14,7 @@ use clap::{Arg, Args};
 use detcd_client::Client;
 use detcd_config::duration;
 use detcd_env::RealDisk;
+use detcd_env::escape::printable;
 use detcd_proto::etcdserverpb::{HashKvRequest, RangeRequest};
 use detcd_state::mvcc::HashResult;
 use detcd_storage::BackupFile;
@@ -29,8 +30,9 @@ const NOT_COMPARED: &str = "Note: the cluster was compacted during the backup, s
 
 const AFTER_HELP: &str = "\
 Verifies that each backup is restorable and that its hash matches the member's. Prints a note if a
-concurrent compaction prevents the comparison, and warns that the backup may be stale if the
-member has no quorum. --keep never deletes the latest backup that passed both checks.
+concurrent compaction prevents the comparison. If the member has no quorum, the backup may be
+stale: it is saved, but the exit status is 1. With --keep, only a backup that passed both checks
+replaces others that did.
 
 Each backup is an ordinary snapshot file, like those that `detcdctl snapshot save` writes.
 Restore it with `detcdutl snapshot restore`.
@@ -96,16 +98,17 @@ pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command
     loop {
         let path = dir.join(file_name(SystemTime::now()));
         let done = take_backup(&path, options).await;
-        if let Ok(revision) = done {
-            delete_old(&dir, keep, &path, revision).await?;
+        if let Ok(checked) = &done {
+            delete_old(&dir, keep, &path, checked.revision).await?;
             // The container image has no `ls`, so this is the only way to see the backups there.
             for path in list(&dir)? {
                 eprintln!("kept {}", path.display());
             }
         }
+        let done = done.and_then(|checked| checked.require_current(&path));
 
         // With `--every`, a failed backup is reported, and the next one is tried as planned.
-        let Some(every) = every else { return done.map(drop) };
+        let Some(every) = every else { return done };
         if let Err(failure) = done {
             hint::report(&failure, Some(&options.client), root).await;
         }
@@ -113,8 +116,8 @@ pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command
     }
 }
 
-/// Downloads a backup to `path`, and checks it. Returns its revision.
-async fn take_backup(path: &Path, options: &Options) -> Result<i64> {
+/// Downloads a backup to `path`, and checks it.
+async fn take_backup(path: &Path, options: &Options) -> Result<Checked> {
     let mut client = options.connect().await?;
 
     // A member serves snapshots even after days of being partitioned. A linearizable read ensures
@@ -150,7 +153,7 @@ async fn take_backup(path: &Path, options: &Options) -> Result<i64> {
     part.publish()?;
 
     println!("{}: {checked}", path.display());
-    Ok(checked.revision)
+    Ok(checked)
 }
 
 /// The path of the empty marker file for a backup that was not compared with the cluster. It is
@@ -175,6 +178,21 @@ enum Verification {
 pub(crate) struct Checked {
     pub(crate) revision: i64,
     verification: Verification,
+}
+
+impl Checked {
+    /// Fails if the backup at `path` may be stale, so that a timer or cron job reports it.
+    fn require_current(&self, path: &Path) -> Result<()> {
+        if self.verification == Verification::MayBeStale {
+            let text = format!(
+                "{} was saved, but may lack acknowledged writes: take another backup from a member \
+                 that has a quorum",
+                path.display()
+            );
+            return Err(Failure::of(printable(&text)).explained());
+        }
+        Ok(())
+    }
 }
 
 impl fmt::Display for Checked {
@@ -232,22 +250,19 @@ fn file_name(time: SystemTime) -> String {
 /// - a backup with a higher revision than the newest (`revision`), which may be the last copy of
 ///   data that the cluster has since lost;
 /// - an unreadable backup, for which the same may be true;
-/// - the last backup that was compared with the cluster.
+/// - every backup that was compared with the cluster, if the newest was not. Otherwise, a job that
+///   is retried during an outage would replace good backups with stale ones.
 async fn delete_old(dir: &Path, keep: usize, newest: &Path, revision: i64) -> Result<()> {
     // Names that sort after the newest backup came from a clock that was ahead, so treat them as
     // old.
     let mut paths = list(dir)?;
     paths.sort_by_key(|path| path.as_path() <= newest);
+    if marker_path(newest).exists() {
+        paths.retain(|path| marker_path(path).exists());
+    }
 
     let old = if keep == 0 { 0 } else { paths.len().saturating_sub(keep) };
-    let last_compared = paths.iter().rfind(|path| !marker_path(path).exists());
-
     for path in &paths[..old] {
-        if Some(path) == last_compared {
-            eprintln!("Note: keeping {}, the latest fully verified backup.", path.display());
-            continue;
-        }
-
         match revision_of(path).await {
             Ok(old_revision) if old_revision > revision => {}
             Ok(_) => {
