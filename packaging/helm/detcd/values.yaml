@@ -75,8 +75,8 @@ archive:
   restore: ""
   # The generation to restore from, if the archive has several.
   restoreGeneration: ""
-  # Restore even if that disables authentication, which the archived cluster had enabled.
-  restoreAllowAuthDisabled: false
+  # Restore even if that disables authentication, or reverts a change to users or roles.
+  restoreAllowStaleAuth: false
 
 # Requires the Prometheus Operator.
 monitoring:

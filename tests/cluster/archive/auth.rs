@@ -4,7 +4,7 @@ use crate::archive::testbed::{EXIT_FAILURE, TIMEOUT, Testbed};
 use anyhow::{Result, ensure};
 use harness::{Archiver, retry};
 
-const FLAG: &str = "--allow-auth-disabled";
+const FLAG: &str = "--allow-stale-auth";
 
 /// Adds the root user and waits for the resulting base, which delays the next one by a minute.
 fn start_with_root_user(testbed: &mut Testbed, flags: &[&str]) -> Result<Archiver> {

@@ -165,10 +165,10 @@ fn the_archiver_rebuilds_an_archive_whose_directory_was_removed() -> Result<()> 
 }
 
 /// Only base snapshots record users and roles. The first auth change triggers one immediately, but
-/// the next is rate-limited. If the archiver stops in between, both the archiver and a later
-/// restore warn about the missing change.
+/// the next is rate-limited. If the archiver stops in between, it warns about the missing
+/// change, and a later restore requires a flag.
 #[test]
-fn auth_change_awaiting_a_base_snapshot_causes_warnings() -> Result<()> {
+fn auth_change_awaiting_a_base_snapshot_blocks_a_restore_without_a_flag() -> Result<()> {
     let mut testbed = Testbed::start(1)?;
     let archiver = testbed.start_archiver(&["--verify-every=0"])?;
 
@@ -183,7 +183,11 @@ fn auth_change_awaiting_a_base_snapshot_causes_warnings() -> Result<()> {
     harness::signal(archiver.pid(), "-TERM");
     archiver.expect_exit(0, "users or roles is not archived")?;
 
-    let output = testbed.ctl("archive restore TARGET").arg(testbed.path("snapshot.db")).run();
+    testbed.check_restore_fails("", EXIT_FAILURE, "--allow-stale-auth")?;
+
+    let mut restore = testbed.ctl("archive restore --allow-stale-auth TARGET");
+    let output = restore.arg(testbed.path("snapshot.db")).run();
+    ensure!(output.status.success(), "{output}");
     for text in ["authentication changed", "without keys are omitted", "--allow-new-cluster"] {
         check_contains(&output.combined(), text)?;
     }

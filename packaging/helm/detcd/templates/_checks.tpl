@@ -12,8 +12,8 @@
 {{- if and .Values.archive.restoreGeneration (not .Values.archive.restore) }}
 {{- fail "clear archive.restoreGeneration together with archive.restore, so that no later restore uses it" }}
 {{- end }}
-{{- if and .Values.archive.restoreAllowAuthDisabled (not .Values.archive.restore) }}
-{{- fail "clear archive.restoreAllowAuthDisabled together with archive.restore, so that no later restore uses it" }}
+{{- if and .Values.archive.restoreAllowStaleAuth (not .Values.archive.restore) }}
+{{- fail "clear archive.restoreAllowStaleAuth together with archive.restore, so that no later restore uses it" }}
 {{- end }}
 {{- if and .Values.backup.restore (or (gt (int .Values.replicas) 1) (not .Values.backup.claim)) }}
 {{- fail "backup.restore requires replicas=1 and backup.claim: see docs/operations/helm.md" }}

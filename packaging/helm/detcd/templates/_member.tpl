@@ -66,8 +66,8 @@ spec:
         {{- with .Values.archive.restoreGeneration }}
         - --generation={{ . }}
         {{- end }}
-        {{- if .Values.archive.restoreAllowAuthDisabled }}
-        - --allow-auth-disabled
+        {{- if .Values.archive.restoreAllowStaleAuth }}
+        - --allow-stale-auth
         {{- end }}
       volumeMounts: {{- include "detcd.archiveMounts" . | nindent 8 }}
     {{- end }}

@@ -37,9 +37,9 @@ pub(crate) struct Restore {
     /// Generation to use if the time or revision is ambiguous (see `archive list`).
     #[arg(long, alias = "timeline")]
     generation: Option<i64>,
-    /// Write the snapshot even if it has authentication disabled and the cluster had it enabled.
+    /// Write the snapshot even if it disables authentication, or lacks a change to users or roles.
     #[arg(long)]
-    allow_auth_disabled: bool,
+    allow_stale_auth: bool,
     #[command(flatten)]
     scratch: Scratch,
 }
@@ -55,15 +55,8 @@ pub(super) async fn run(args: Restore) -> Result<()> {
 
     let mut part = PartialFile::create(&args.file)?;
     let restored = archive.restore(&target, &mut |bytes| part.append(bytes)).await?;
-    if restored.disables_auth && !args.allow_auth_disabled {
-        let text = format!(
-            "the cluster had authentication enabled, but the base snapshot of {} does not, so \
-             any client could read the restored data. Choose a point after a later base (see \
-             `archive list`), or pass --allow-auth-disabled and run `auth enable` before clients \
-             can connect",
-            restored.base.id.time
-        );
-        return Err(Failure::of(text).explained());
+    if !args.allow_stale_auth {
+        check_auth(&restored)?;
     }
 
     // The restore may have taken minutes.
@@ -79,6 +72,29 @@ pub(super) async fn run(args: Restore) -> Result<()> {
     );
     println!("Then start the archiver with --allow-new-cluster.");
     Ok(())
+}
+
+/// Rejects a snapshot that may grant access that the cluster had revoked.
+fn check_auth(restored: &Restored) -> Result<()> {
+    let time = restored.base.id.time;
+    let text = if restored.disables_auth {
+        format!(
+            "the cluster had authentication enabled, but the base snapshot of {time} does not, so \
+             any client could read the restored data. Choose a point after a later base (see \
+             `archive list`), or pass --allow-stale-auth and run `auth enable` before clients \
+             can connect"
+        )
+    } else if restored.has_stale_users {
+        format!(
+            "users, roles or authentication changed after the base snapshot of {time}, so the \
+             restore could bring back old passwords and permissions. Choose a point after a later \
+             base (see `archive list`), or pass --allow-stale-auth and reapply the change before \
+             clients can connect"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Failure::of(text).explained())
 }
 
 fn check_absent(file: &Path) -> Result<()> {
