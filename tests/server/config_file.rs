@@ -150,6 +150,47 @@ fn ignored_security_flag_or_variable_is_rejected_if_a_port_is_less_protected() {
 }
 
 #[test]
+fn ignored_directory_key_is_rejected_if_the_directory_is_unused() {
+    let dir = Directory::new();
+    for file in [
+        "data_dir: a",
+        "dataDir: a",
+        "data-dri: a",
+        "data-directory: a",
+        "etcd: {data-dir: a}",
+        "data-dir: a\ndata-dir: c",
+        "data_dir: a\ndata-dir: c",
+        "wal_dir: a",
+    ] {
+        dir.assert_rejected(file, "the directory \"a\" unused");
+    }
+
+    dir.assert_accepted("data_dir: ./a/\ndata-dir: a");
+    dir.assert_accepted("name: a\ndata_dir: a.etcd");
+    dir.assert_accepted("wal_dir: ''");
+    dir.assert_accepted("base: &base {data-dir: a}\n<<: *base\ndata-dir: b");
+}
+
+#[test]
+fn ignored_directory_flag_or_variable_is_rejected_if_the_directory_is_unused() {
+    let dir = Directory::new();
+    let is_rejected = |output: Output| output.stderr.contains("the directory \"a\" unused");
+    let with_flag = |file| dir.run(detcdutl().args(["check-config", "--data-dir=a"]), file);
+    let with_variable =
+        |file| dir.run(detcdutl().arg("check-config").env("ETCD_DATA_DIR", "a"), file);
+
+    assert!(is_rejected(with_flag("name: m")));
+    assert!(is_rejected(with_flag("data-dir: b")));
+    assert!(is_rejected(with_variable("name: m")));
+    assert!(is_rejected(detcdutl().arg("check-config").env("ETCD_DATADIR", "a").run()));
+
+    // Debian's etcd unit sets the variable, whatever the configuration file contains.
+    for output in [with_flag("data-dir: a"), with_variable("data-dir: b")] {
+        assert!(output.status.success(), "{output}");
+    }
+}
+
+#[test]
 fn configuration_file_beyond_a_limit_is_rejected() {
     let dir = Directory::new();
     let aliases = ["*a"; 30_000].join(",");

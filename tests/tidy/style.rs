@@ -590,7 +590,9 @@ fn settings_page_matches_the_flag_table() {
 
 Each setting can be given as a flag (`--data-dir`), an environment variable (`ETCD_DATA_DIR`), or a
 key in the YAML configuration file (`data-dir: ...`). With `--config-file`, all other flags and
-environment variables are ignored. An empty variable or an empty value in the file counts as unset.
+environment variables are ignored, and the member does not start if that drops
+[a protection or a directory](tls.md#ignored-security-settings).
+An empty variable or an empty value in the file counts as unset.
 `detcdutl example-config` prints a configuration file with every setting.
 
 | Setting | Default | Description |

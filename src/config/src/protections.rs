@@ -2,16 +2,18 @@
 //!
 //! etcd ignores misspelled keys, all but the last of duplicate keys, and any flags that accompany a
 //! configuration file. Many working deployments contain such settings, so they are errors only if
-//! the protection that they describe is missing from the final configuration.
+//! the protection that they describe is missing from the final configuration. A data or
+//! WAL directory counts as a protection, because a member that ignores it starts without its data.
 
-use crate::flags::{FLAGS, Flags, Mention};
+use crate::flags::{FLAGS, Flags, Mention, Reason};
 use crate::go_syntax::parse_bool;
 use crate::tls::{PortTls, Tls, Version};
 use crate::url::Url;
+use std::path::Path;
 
 /// Names of protective settings in the form that [`letters`] returns, each with its flag for the
 /// client ports and for the peer ports.
-const SPELLINGS: [(&str, [&str; 2]); 20] = [
+const SPELLINGS: [(&str, [&str; 2]); 24] = [
     ("clientcertauth", ["client-cert-auth", "peer-client-cert-auth"]),
     ("certauth", ["client-cert-auth", "peer-client-cert-auth"]),
     ("trustedcafile", ["trusted-ca-file", "peer-trusted-ca-file"]),
@@ -33,6 +35,10 @@ const SPELLINGS: [(&str, [&str; 2]); 20] = [
     ("hostwhitelist", ["host-whitelist"; 2]),
     ("cors", ["cors"; 2]),
     ("auditlog", ["audit-log"; 2]),
+    ("datadir", ["data-dir"; 2]),
+    ("datadirectory", ["data-dir"; 2]),
+    ("waldir", ["wal-dir"; 2]),
+    ("waldirectory", ["wal-dir"; 2]),
 ];
 
 /// A name may have one typing error for this many letters.
@@ -41,14 +47,22 @@ const LETTERS_PER_TYPO: usize = 5;
 /// An ignored setting whose protection is missing.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{} {}, which leaves this member less protected than it asks: set {flag} once, with that \
-     exact name, or remove the setting",
+    "{} {}, which leaves {}: set {flag} once, with that exact name, or remove the setting",
     .mention.spelling.escape_debug(),
-    .mention.reason
+    .mention.reason,
+    consequence(.flag, .mention)
 )]
 pub(crate) struct MissingProtection {
     mention: Mention,
     flag: &'static str,
+}
+
+/// Describes the effect of ignoring a `mention` of `flag`.
+fn consequence(flag: &str, mention: &Mention) -> String {
+    match flag {
+        "data-dir" | "wal-dir" => format!("the directory {:?} unused", mention.value),
+        _ => "this member less protected than it asks".to_string(),
+    }
 }
 
 /// Checks that the `actual` flags, which result in `tls`, provide every protection that one of the
@@ -61,7 +75,7 @@ pub(crate) fn check(
     for mention in ignored {
         let flags = intended_flags(mention);
         if let Some(flag) = flags.first()
-            && flags.iter().all(|flag| is_missing(actual, tls, flag, &mention.value))
+            && flags.iter().all(|flag| is_missing(actual, tls, flag, mention))
         {
             return Err(MissingProtection { mention: mention.clone(), flag });
         }
@@ -115,8 +129,9 @@ fn typo_count(name: &str, known: &str) -> usize {
     if name.len() > 2 * known.len() { usize::MAX } else { strsim::osa_distance(name, known) }
 }
 
-/// Whether the member is less protected than it would be if `flag` had the value `asked`.
-fn is_missing(actual: &Flags, tls: &Tls, flag: &str, asked: &str) -> bool {
+/// Whether the member is less protected than it would be if `flag` had the value of `mention`.
+fn is_missing(actual: &Flags, tls: &Tls, flag: &str, mention: &Mention) -> bool {
+    let asked = mention.value.as_str();
     if asked.is_empty() {
         return false;
     }
@@ -139,11 +154,27 @@ fn is_missing(actual: &Flags, tls: &Tls, flag: &str, asked: &str) -> bool {
             !actual.cors.is_empty() && allows_more(&origins, asked)
         }
         "audit-log" => actual.audit_log.is_empty(),
+        "data-dir" => is_unused(mention, &actual.data_dir, &actual.data_dir()),
+        "wal-dir" => is_unused(mention, &actual.wal_dir, Path::new(&actual.wal_dir)),
         _ => match flag.strip_prefix("peer-") {
             Some(setting) => is_missing_on_port(&tls.members, peers, setting, asked),
             None => is_missing_on_port(&tls.clients, &clients, flag, asked),
         },
     }
+}
+
+/// Whether the member ignores the directory in `mention` by mistake. `setting` is the value of the
+/// real flag, which results in the directory `used`.
+fn is_unused(mention: &Mention, setting: &str, used: &Path) -> bool {
+    // Service units and container images preset `ETCD_DATA_DIR`, and a YAML anchor may provide a
+    // default. A configuration that names its own directory overrides these on purpose.
+    let is_variable = mention.reason == Reason::BesideFile && mention.name.starts_with("ETCD_");
+    if !setting.is_empty() && (is_variable || !mention.section.is_empty()) {
+        return false;
+    }
+
+    // Joining makes `a` and `./a` equal, and leaves an absolute path unchanged.
+    Path::new(".").join(&mention.value) != Path::new(".").join(used)
 }
 
 /// Like [`is_missing`], for a setting of the port that listens on `urls`.

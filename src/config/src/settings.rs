@@ -453,7 +453,7 @@ impl Flags {
         Ok(())
     }
 
-    fn data_dir(&self) -> PathBuf {
+    pub(crate) fn data_dir(&self) -> PathBuf {
         match self.data_dir.as_str() {
             "" => format!("{}.etcd", self.name.as_str()).into(),
             path => path.into(),
