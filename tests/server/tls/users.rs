@@ -13,9 +13,10 @@ use detcd_proto::etcdserverpb::watch_client::WatchClient;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
-use harness::{http, retry_async};
+use harness::{Cluster, binary, http, retry_async};
 use hyper::Uri;
 use hyper_util::rt::TokioIo;
+use std::path::Path;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -132,6 +133,39 @@ async fn lagging_member_denies_snapshot_after_root_role_is_revoked() {
     let mut bob = MaintenanceClient::new(bob);
     let (backup, ()) = tokio::join!(bob.snapshot(api::SnapshotRequest {}), thaw);
     assert_eq!(backup.unwrap_err().message(), "etcdserver: permission denied");
+}
+
+/// Authentication is enabled while a follower is suspended. On resuming, the follower rejects a
+/// snapshot request without credentials even if it has not applied the change yet.
+#[tokio::test]
+async fn lagging_member_denies_anonymous_snapshot_after_auth_enable() {
+    // The follower must not lose its leader while it is suspended.
+    let flags = ["--election-timeout=5000"];
+    let cluster = Cluster::start(Path::new(binary("detcd")), 3, &flags).unwrap();
+    let mut channels = Vec::new();
+    for url in cluster.endpoints() {
+        channels.push(Endpoint::from_shared(url).unwrap().connect().await.unwrap());
+    }
+
+    let status = MaintenanceClient::new(channels[0].clone()).status(api::StatusRequest {}).await;
+    let status = status.unwrap().into_inner();
+    let follower = usize::from(status.leader == status.header.unwrap().member_id);
+    put(channels[follower].clone(), "before").await.unwrap();
+
+    cluster.freeze(follower).unwrap();
+    // These entries keep the follower from applying the change before it reads the request.
+    for _ in 0..20 {
+        put(channels[1 - follower].clone(), &"x".repeat(50_000)).await.unwrap();
+    }
+    enable_auth(&channels[1 - follower]).await;
+
+    let thaw = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        cluster.signal(follower, "-CONT").unwrap();
+    };
+    let mut anonymous = MaintenanceClient::new(channels[follower].clone());
+    let (backup, ()) = tokio::join!(anonymous.snapshot(api::SnapshotRequest {}), thaw);
+    assert_eq!(backup.unwrap_err().message(), "etcdserver: user name is empty");
 }
 
 /// The requests reach a suspended follower together with the entry that enables authentication.

@@ -19,6 +19,7 @@ use detcd_raft::NodeId;
 use detcd_state::apply::operations::RequiredAccess;
 use detcd_state::apply::request::Op;
 use detcd_state::apply::{Response, StateMachine};
+use detcd_state::auth::Identity;
 use detcd_state::membership::Members;
 use detcd_state::mvcc::{HashCursor, HashResult};
 use std::fmt;
@@ -290,10 +291,31 @@ impl MaintenanceService {
     ///
     /// # Errors
     /// Fails if the caller is not an administrator, too many backups are running, the state is not
-    /// trusted, or the server has stopped.
+    /// trusted, this member can't catch up with a quorum that it can reach, or the server has
+    /// stopped.
     pub async fn backup(&self, caller: &Caller) -> Result<BackupChunks> {
+        // A lagging member may not know that authentication is enabled. For a user, the permission
+        // check itself catches up.
+        if !matches!(caller.identity, Identity::User(_)) && self.reaches_quorum().await {
+            self.consensus.linearizable_barrier().await?;
+        }
         self.permissions.check_admin_despite_outage(caller).await?;
         self.backups.begin().await
+    }
+
+    /// Whether a quorum confirms the leader within an election timeout. The limit keeps a leader
+    /// that has just lost its quorum from delaying the caller for a whole request timeout.
+    async fn reaches_quorum(&self) -> bool {
+        if !self.status.has_leader() {
+            return false;
+        }
+
+        let deadline = self.context.clock.now() + self.context.settings.election_timeout;
+        tokio::select! {
+            biased;
+            confirmed = self.consensus.confirm_leader() => confirmed.is_ok(),
+            () = self.context.clock.sleep_until(deadline) => false,
+        }
     }
 
     /// Hashes everything that a backup would contain.
