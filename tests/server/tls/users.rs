@@ -99,6 +99,37 @@ async fn auth_enable_cancels_only_watches_with_unauthorized_certificates() {
     }
 }
 
+/// The revoked client has an open watch, and must not receive another event.
+#[tokio::test]
+async fn revoking_a_certificate_ends_only_its_established_connections() {
+    let files = Files::new();
+    files.write("crl", &files.ca.revoke(&[9]));
+    let flags = [files.client_port_flags(), vec![files.flag("client-crl-file", "crl")]].concat();
+    let cluster = start_with_client_tls(1, &flags);
+    let url = &cluster.members[0].client_url;
+
+    let mut watches = Vec::new();
+    for (serial, name) in [(3, "alice"), (4, "bob")] {
+        let create = api::WatchCreateRequest { key: "a".into(), ..Default::default() };
+        let create = api::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let channel = connect_with(files.client_with_serial(serial, name), url).await;
+        let mut client = WatchClient::new(channel);
+        let opened = client.watch(stream::iter([create]).chain(stream::pending())).await;
+        let mut responses = opened.unwrap().into_inner();
+        assert!(responses.message().await.unwrap().unwrap().created);
+        watches.push((responses, serial == 3));
+    }
+
+    // The writer's handshake reloads the list.
+    files.write("crl", &files.ca.revoke(&[3, 9]));
+    put(connect_with(files.client_with_serial(5, "carol"), url).await, "b").await.unwrap();
+
+    for (mut responses, is_revoked) in watches {
+        let next = tokio::time::timeout(TIMEOUT, responses.message()).await.expect("timed out");
+        assert_eq!(matches!(next, Ok(Some(_))), !is_revoked, "{next:?}");
+    }
+}
+
 /// A user loses the `root` role while a follower is suspended. On resuming, the follower rejects
 /// that user's snapshot request even if it has not applied the change yet.
 #[tokio::test]

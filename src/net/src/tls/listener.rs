@@ -167,8 +167,7 @@ impl Detached {
         if let Some(tls) = tls
             && !is_plain
         {
-            let (stream, names) = tls.accept(socket, from, prefers_http2).await?;
-            return Ok(Opened { socket: Box::new(stream), is_secure: true, names });
+            return tls.accept(socket, from, prefers_http2).await;
         }
         Ok(Opened { socket: Box::new(socket), is_secure: false, names: None })
     }

@@ -8,7 +8,7 @@
 //! Every handshake sees the current file contents, because `reloaded` rereads files when they
 //! change. Certificates, CAs and revocation lists can therefore be rotated without a restart.
 //! Session resumption is disabled because it would skip the checks. `monitor` reports expiring
-//! certificates and failed reloads.
+//! certificates and failed reloads. `revocable` applies a new CRL to established connections.
 //!
 //! `provider` chooses the algorithms, and `sockets` opens all sockets.
 
@@ -30,6 +30,7 @@ mod profile;
 pub mod provider;
 pub(crate) mod reloaded;
 mod reloader;
+mod revocable;
 pub(crate) mod self_signed;
 pub(crate) mod server;
 mod signature;

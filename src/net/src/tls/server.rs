@@ -1,13 +1,15 @@
 //! TLS handshakes for inbound connections.
 
-use crate::listen::{Rejection, SubjectNames};
-use crate::tls::certificate::Hosts;
+use crate::listen::{self, Opened, Rejection};
+use crate::tls::certificate::{Certificate, Hosts};
+use crate::tls::chain::INTERMEDIATES_MAX;
 use crate::tls::checks::{CertificatePolicy, ClientChecks};
 use crate::tls::error::TlsError;
 use crate::tls::handshake_pool::HandshakePool;
 use crate::tls::identity::Identity;
 use crate::tls::provider;
 use crate::tls::reloader::Reloader;
+use crate::tls::revocable::Revocable;
 use crate::tls::stream::{Socket, Stream};
 use crate::tls::validity::DateError;
 use detcd_config::{PortTls, Tls};
@@ -23,6 +25,7 @@ use tokio_rustls::rustls::{
     AlertDescription, CertificateError, ConfigBuilder, Error, InvalidMessage, ServerConfig,
     WantsVerifier,
 };
+use tokio_rustls::server::TlsStream;
 
 /// Performs the handshakes for one kind of port.
 pub struct Server {
@@ -98,8 +101,7 @@ impl Server {
         TlsAcceptor::from(Arc::new(config))
     }
 
-    /// Performs the handshake on a new connection. Also returns the names in the client's
-    /// certificate, if this port uses client certificate authentication.
+    /// Performs the handshake on a new connection.
     ///
     /// # Errors
     /// Fails if the handshake or the source address check fails. The connection must then be
@@ -109,7 +111,7 @@ impl Server {
         socket: Socket,
         from: Option<IpAddr>,
         prefers_http2: bool,
-    ) -> Result<(Stream, Option<SubjectNames>), Rejection> {
+    ) -> Result<Opened, Rejection> {
         self.reloader.reload().await;
 
         let checks = self.checks.clone();
@@ -150,7 +152,20 @@ impl Server {
                 return Err(Rejection { reason: error.to_string(), held: Some(Box::new(socket)) });
             }
         }
-        Ok((Stream::Secure(Box::new(stream.into())), names))
+        Ok(Opened { socket: self.subject_to_crl(stream), is_secure: true, names })
+    }
+
+    /// Makes an established connection fail if the port's CRL later revokes the client.
+    fn subject_to_crl(&self, stream: TlsStream<Socket>) -> Box<dyn listen::Socket> {
+        let Some(crl) = self.checks.as_ref().and_then(|checks| checks.crl_file()) else {
+            return Box::new(Stream::Secure(Box::new(stream.into())));
+        };
+
+        // The handshake has already parsed the same certificates successfully.
+        let sent = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let chain = sent.iter().take(1 + INTERMEDIATES_MAX).flat_map(Certificate::parse);
+        let serials = chain.map(|certificate| certificate.serial().to_vec()).collect();
+        Box::new(Revocable::new(Stream::Secure(Box::new(stream.into())), crl.clone(), serials))
     }
 }
 
