@@ -224,7 +224,7 @@ impl Peer for PeerService {
         }
 
         let process = process.map(|other| self.copy_detector.respond_to_probe(&other));
-        let leader = self.status.view().leader.unwrap_or(0);
+        let view = self.status.view();
         let rollback_remaining = self.peers.rollback_remaining();
         let is_disk_full = self.snapshots.space.lacks_space();
         let is_state_untrusted = self.lifecycle.member_state() == MemberState::Recovering
@@ -246,7 +246,8 @@ impl Peer for PeerService {
             applied: state.applied().index,
             feature_version: self.context.settings.feature_version,
             needed_feature_version: state.members.feature_version(),
-            leader,
+            leader: view.leader.unwrap_or(0),
+            last_index: Some(view.last_index.max(state.applied().index)),
             is_state_untrusted,
             is_disk_full,
             is_draining,

@@ -177,16 +177,19 @@ async fn vote_request_halts_a_wiped_bootstrap_member_unless_forced() {
     assert_eq!(cluster.wait_exit(0, three_campaigns).unwrap(), None);
 }
 
-/// Restarts members 0 and 1 on empty disks, and writes to their new cluster. Member 2 is left down,
-/// with the only copy of 5 keys.
-async fn wiped_majority(flags: &[&str]) -> Cluster {
+/// The number of keys in the history that [`wiped_majority`] leaves on member 2.
+const OLD_KEYS: usize = 20;
+
+/// Restarts members 0 and 1 on empty disks with `flags`, and writes `new_keys` to their new
+/// cluster. Member 2 is left down, with the only copy of the old keys.
+async fn wiped_majority(new_keys: usize, flags: &[&str]) -> Cluster {
     // If the two histories have different terms, Raft itself detects the fork.
     for _ in 0..10 {
         let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
         let urls = cluster.endpoints();
-        put_keys(&urls[2], "first", 5).await;
+        put_keys(&urls[2], "first", OLD_KEYS).await;
         let term = status(&urls[2]).await.unwrap().raft_term;
-        cluster.kill(2).unwrap();
+        stop(&mut cluster, 2);
 
         wipe(&mut cluster, &[0, 1]);
         for member in [0, 1] {
@@ -195,7 +198,7 @@ async fn wiped_majority(flags: &[&str]) -> Cluster {
         for member in [0, 1] {
             cluster.wait_ready(member, LONG_TIMEOUT).unwrap();
         }
-        put_keys(&urls[0], "second", 100).await;
+        put_keys(&urls[0], "second", new_keys).await;
         if status(&urls[0]).await.unwrap().raft_term == term {
             return cluster;
         }
@@ -214,22 +217,33 @@ fn assert_halts_with_its_data(cluster: &mut Cluster) {
 
     let dir = &cluster.members[2].dir;
     let saved = salvage(dir, &["--backup", dir.with_extension("db").to_str().unwrap()]);
-    assert!(saved.contains("saved    5 keys"), "{saved}");
+    assert!(saved.contains(&format!("saved    {OLD_KEYS} keys")), "{saved}");
 }
 
 #[tokio::test]
 async fn member_halts_instead_of_appending_the_log_of_a_wiped_majority() {
-    let mut cluster = wiped_majority(&[]).await;
+    let mut cluster = wiped_majority(100, &[]).await;
 
     // On a busy machine, the peers may need more than the default time to respond.
     cluster.spawn_with(2, &["--election-timeout=20000"]).unwrap();
     assert_halts_with_its_data(&mut cluster);
 }
 
+/// The longer log could win an election, and be merged with the shorter one or replace it.
+#[tokio::test]
+async fn member_that_is_ahead_of_a_wiped_majority_halts_at_startup() {
+    let mut cluster = wiped_majority(2, &[]).await;
+    assert!(wait_writable(&cluster.members[1].client_url, LONG_TIMEOUT).await);
+
+    cluster.spawn_with(2, &["--election-timeout=20000"]).unwrap();
+    wait_for_log_lines(&cluster, 2, &["conflict with those of the member at"]);
+    assert_halts_with_its_data(&mut cluster);
+}
+
 #[tokio::test]
 async fn member_halts_instead_of_installing_the_snapshot_of_a_wiped_majority() {
     let mut cluster =
-        wiped_majority(&["--snapshot-count=10", "--snapshot-catchup-entries=1"]).await;
+        wiped_majority(100, &["--snapshot-count=10", "--snapshot-catchup-entries=1"]).await;
 
     // Frozen peers do not answer the probe at startup. The new name must not be published into
     // their history either, because that would hide the fork.

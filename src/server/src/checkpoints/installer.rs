@@ -10,8 +10,8 @@
 //! A crash before step 2 leaves the old state intact. After a later crash, startup completes the
 //! installation (`finish_install` in `storage/checkpoint/mod.rs`).
 //!
-//! Before step 1, the member halts if the checkpoint belongs to another history. If the old state is
-//! quarantined, and so can't show that, its files are set aside instead.
+//! Before step 1, the member halts if the checkpoint belongs to another history. If the old state
+//! is quarantined, and so can't show that, its files are set aside instead.
 //!
 //! Each data file is loaded as soon as it arrives, so the sender sees progress almost until the
 //! end. This matters because the sender retains its log only while the receiver makes progress.

@@ -1,28 +1,30 @@
 //! Halts a member at startup if its peers have another history under the same cluster ID, as they
 //! do after a majority has bootstrapped again on empty disks.
 //!
-//! Both histories can have the same terms, in which case Raft would append the peers' entries to
-//! this member's log. If no peer responds in time, the same check precedes the installation of a
+//! Both histories can have the same terms, in which case Raft would append the longer log's tail to
+//! the shorter one. If no peer responds in time, the same check precedes the installation of a
 //! snapshot, and a state whose hash differs is set aside.
 
 use super::peer_probe::PeerProbe;
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
 use crate::lifecycle::{HaltFile, divergence_message};
+use crate::transport::dialer::first_ok;
 use detcd_env::Env;
 use detcd_proto::raftpb::InfoResponse;
+use detcd_raft::majority;
 use detcd_state::apply::{StateMachine, members_after};
 use detcd_state::membership::Members;
 use detcd_storage::{DataDir, StorageError, WalState};
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
+use futures::FutureExt;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Compares this member's intact `state` and committed `log` with its peers' membership.
 ///
 /// # Errors
-/// Writes the halt file and returns `Halted` if a peer contradicts them, unless another peer that
-/// has a leader agrees with them.
+/// Writes the halt file and returns `Halted` if a peer contradicts them, or a majority has a leader
+/// without them, unless another peer that has a leader agrees with them.
 pub(crate) async fn check(
     config: &ServerConfig,
     env: &Env,
@@ -50,9 +52,13 @@ struct History<'a> {
 }
 
 /// What a peer's status says about this member's history.
+#[derive(PartialEq, Eq)]
 enum Evidence {
     None,
     Agrees,
+    /// The peer has a leader, but its log is shorter than this member's committed entries, and
+    /// lacks a membership event among them. That is normal only for a minority.
+    Behind,
     Contradicts,
 }
 
@@ -68,25 +74,35 @@ impl<'a> History<'a> {
         let timeout = Duration::from_millis(config.election_ms) / 2;
         let own = self.log.metadata;
 
-        let mut probes = FuturesUnordered::new();
+        let mut attempts = Vec::new();
         for member in self.members.iter().filter(|member| member.id != own.member_id) {
-            let urls = vec![member.peer_urls.clone()];
-            let probe = PeerProbe::run(config, env, Some(own), urls, timeout);
-            probes.push(env.clock.within(timeout, probe));
+            let probe =
+                PeerProbe::run(config, env, Some(own), vec![member.peer_urls.clone()], timeout);
+            let attempt = env.clock.within(timeout, probe).map(|probe| {
+                let Some((url, info)) = probe.and_then(|mut probe| probe.members.pop()) else {
+                    return Err(Vec::new());
+                };
+                match self.evidence(&info) {
+                    Evidence::Agrees if info.leader != 0 => Ok(()),
+                    evidence => Err(vec![(url, info.member_id, evidence)]),
+                }
+            });
+            attempts.push(attempt.boxed());
         }
+        let responses = first_ok(attempts).await.err()?;
 
-        let mut contradiction = None;
-        while let Some(probe) = probes.next().await {
-            let Some((url, info)) = probe.and_then(|mut probe| probe.members.pop()) else {
-                continue;
-            };
-            match self.evidence(&info) {
-                Evidence::Agrees if info.leader != 0 => return None,
-                Evidence::Contradicts => contradiction = Some(url),
-                Evidence::Agrees | Evidence::None => {}
+        let voters = self.members.voters();
+        let mut behind = BTreeSet::new();
+        for (url, id, evidence) in responses {
+            if evidence == Evidence::Behind && voters.contains(&id) {
+                behind.insert(id);
+            }
+            // In one history, every majority includes a log that has all committed entries.
+            if evidence == Evidence::Contradicts || behind.len() >= majority(voters.len()) {
+                return Some(url);
             }
         }
-        contradiction
+        None
     }
 
     fn evidence(&self, info: &InfoResponse) -> Evidence {
@@ -99,18 +115,23 @@ impl<'a> History<'a> {
         let is_peer = info.cluster_id == own.cluster_id
             && self.members.get(info.member_id).is_some()
             && theirs.get(own.member_id).is_some();
-        // The membership before this member's checkpoint is unknown.
-        let is_comparable = info.applied >= self.state.applied().index && !info.is_state_untrusted;
-        if !is_peer || !is_comparable {
+        if !is_peer || info.is_state_untrusted {
             return Evidence::None;
         }
+        if self.members.may_precede(&theirs) {
+            return Evidence::Agrees;
+        }
 
-        let is_same_history = if info.applied < self.commit {
-            members_at(info.applied, self.state, self.log).may_precede(&theirs)
+        // The peer may only be lagging. The membership before this member's checkpoint is unknown.
+        let is_comparable = info.applied >= self.state.applied().index;
+        let index = info.applied.min(self.commit);
+        if is_comparable && !members_at(index, self.state, self.log).may_precede(&theirs) {
+            Evidence::Contradicts
+        } else if info.leader != 0 && info.last_index.is_some_and(|last| last < self.commit) {
+            Evidence::Behind
         } else {
-            self.members.may_precede(&theirs)
-        };
-        if is_same_history { Evidence::Agrees } else { Evidence::Contradicts }
+            Evidence::None
+        }
     }
 }
 
