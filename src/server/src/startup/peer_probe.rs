@@ -267,18 +267,30 @@ pub(crate) async fn check_restored(
 
 /// Refuses to start if the configured peers run another cluster that expects a member at this peer
 /// URL. Its clients would otherwise be served from the wrong data.
+///
+/// The old member is removed before a rejoin on an empty disk. If `is_rejoined`, any running
+/// cluster therefore conflicts, unless a configured peer belongs to this member's own.
 pub(crate) async fn check_no_other_cluster(
     config: &ServerConfig,
     env: &Env,
     own_metadata: WalMetadata,
+    is_rejoined: bool,
 ) -> Result<(), StartError> {
     let peers = PeerProbe::of_settings(config, env, Some(own_metadata)).await;
     let own_urls = config.peer_urls();
-    let Some((url, info)) = peers.running_conflict(own_metadata, &own_urls) else { return Ok(()) };
+
+    let mut conflict = peers.running_conflict(own_metadata, &own_urls);
+    if is_rejoined
+        && peers.members.iter().all(|(_, info)| info.cluster_id != own_metadata.cluster_id)
+    {
+        conflict = conflict.or(peers.members.iter().find(|(_, info)| info.leader != 0));
+    }
+    let Some((url, info)) = conflict else { return Ok(()) };
+    let is_expected = member_at(info, &own_urls).is_some();
 
     Err(StartError::OtherCluster(format!(
         "{dir} belongs to member {id:x} of cluster {own:x}, but {url} in --initial-cluster is a \
-         member of cluster {other:x}, which has a leader and expects a member at this peer URL. \
+         member of cluster {other:x}, which has a leader{expects}. \
          This machine may have been started without its configuration, or rejoined with the wrong \
          --endpoints, in which case that cluster still lists {id:x}. If the data directory is the \
          right one, correct --initial-cluster. To join the cluster at {url}, {steps}",
@@ -286,6 +298,7 @@ pub(crate) async fn check_no_other_cluster(
         id = own_metadata.member_id,
         own = own_metadata.cluster_id,
         other = info.cluster_id,
+        expects = if is_expected { " and expects a member at this peer URL" } else { "" },
         steps = rejoin_steps(info, &own_urls),
     )))
 }
@@ -295,13 +308,13 @@ fn member_at<'a>(info: &'a InfoResponse, urls: &[String]) -> Option<&'a Member> 
     info.members.iter().find(|member| member.peer_urls.iter().any(|url| urls.contains(url)))
 }
 
-/// The commands that replace the member that a conflicting cluster lists at `own_urls`.
+/// The commands that join a conflicting cluster, replacing the member that it lists at `own_urls`.
 fn rejoin_steps(info: &InfoResponse, own_urls: &[String]) -> String {
-    let listed = member_at(info, own_urls).expect("a conflicting cluster lists these URLs");
+    let removal = member_at(info, own_urls)
+        .map_or(String::new(), |listed| format!(", `detcdctl member remove {:x}`", listed.id));
     format!(
-        "run `detcdutl set-aside move`, `detcdctl member remove {:x}` and `detcdctl member rejoin` \
-         (docs/runbooks/disaster.md)",
-        listed.id
+        "run `detcdutl set-aside move`{removal} and `detcdctl member rejoin` \
+         (docs/runbooks/disaster.md)"
     )
 }
 

@@ -84,10 +84,13 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     compatibility::check_entries(&log.entries, config.feature_version)?;
     let WalMetadata { cluster_id, member_id } = log.metadata;
 
-    // A member that has just joined has asked the configured peers already.
+    // Nothing ties the directory to the configured peers if its cluster never had another member,
+    // or if `member rejoin` has created it. A member that has just joined has asked them already.
     let was_forced = was_forced(&data_dir).await;
-    if remotes.is_empty() && !was_forced && may_be_in_wrong_cluster(config, &state, &log) {
-        check_no_other_cluster(config, env, log.metadata).await?;
+    let is_rejoined = remotes.is_empty() && state.applied().index == 0 && log.entries.is_empty();
+    let may_conflict = config.initial_cluster.len() > 1 && !was_forced && !config.force_new_cluster;
+    if may_conflict && (is_rejoined || has_always_been_alone(&state, &log)) {
+        check_no_other_cluster(config, env, log.metadata, is_rejoined).await?;
     }
     identity::check(config, member_id, &state.members)?;
 
@@ -227,20 +230,14 @@ async fn record_forced_cluster(data_dir: &DataDir) -> Result<(), StorageError> {
     synced.map_err(|error| StorageError::io(&path, "syncing", error))
 }
 
-/// Whether nothing in this directory ties it to the configured peers: either `member rejoin` has
-/// created it and no leader has written to it, or its cluster has never had a second member.
-fn may_be_in_wrong_cluster(config: &ServerConfig, state: &StateMachine, log: &WalState) -> bool {
-    // A restored member that has not run yet gets a more specific error from `check_restored`.
-    let is_unused = log.hard_state.term == FIRST_TERM;
-    if config.force_new_cluster || config.initial_cluster.len() < 2 || is_unused {
-        return false;
-    }
-
+/// Whether this member has run as the only member that its cluster has ever had.
+fn has_always_been_alone(state: &StateMachine, log: &WalState) -> bool {
     let changes = log.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange);
     let members = members_after(state.members.clone(), changes);
-    let is_empty = state.applied().index == 0 && log.entries.is_empty();
     let is_alone = members.iter().map(|member| member.id).eq([log.metadata.member_id]);
-    is_empty || (is_alone && members.removed().next().is_none())
+
+    // A restored member that has not run yet gets a more specific error from `check_restored`.
+    is_alone && members.removed().next().is_none() && log.hard_state.term > FIRST_TERM
 }
 
 /// Checks for a running cluster if starting could destroy or replace one.
