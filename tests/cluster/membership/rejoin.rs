@@ -1,6 +1,6 @@
 //! `detcdctl member rejoin` changes nothing unless the replacement is safe.
 
-use crate::support::client::put;
+use crate::support::client::{put, wait_writable};
 use crate::support::members::{
     add_member, assert_start_fails, move_leader, start_three_members, unused_url, wipe,
 };
@@ -308,6 +308,10 @@ async fn empty_directory_removes_no_member() {
     move_leader(&urls, 0).await;
     let members = ctl(&urls[0], "member list");
 
+    let empty = cluster.members[2].dir.with_extension("empty");
+    let error = rejoin_with(&urls[0], &empty, &cluster.members[2].peer_url).run().stderr;
+    assert!(error.contains("is running") && !error.contains("member remove"), "{error}");
+
     // The URL could be mistyped, and belong to a member that is only rebooting.
     wipe(&mut cluster, &[2]);
     let member = &cluster.members[2];
@@ -362,6 +366,11 @@ async fn member_that_rejoined_another_cluster_does_not_start() {
     for _ in 0..2 {
         assert_start_fails(&mut cluster, 2, &[], "expects a member at this peer URL");
     }
+
+    // On an empty disk, the old member is normally removed before the rejoin.
+    follow_removal_advice(&urls[0], &cluster.log(2).unwrap());
+    assert!(wait_writable(&urls[1], LONG_TIMEOUT).await);
+    assert_start_fails(&mut cluster, 2, &[], "which has a leader");
 }
 
 #[tokio::test]
@@ -391,5 +400,24 @@ fn unwritable_directory_adds_no_member() {
 
     let output = rejoin_with(&url, Path::new("/proc/detcd"), &cluster.members[1].peer_url).run();
     assert!(!output.status.success() && output.stderr.contains("/proc"), "{output}");
+    assert_eq!(ctl(&url, "member list"), members);
+}
+
+#[test]
+fn wal_is_not_moved_without_its_data_directory() {
+    let (mut cluster, url) = start_with_spare_machine();
+    let wal_dir = cluster.members[1].dir.with_extension("wal");
+    let wal_flag = format!("--wal-dir={}", wal_dir.display());
+    rejoin(&url, &cluster.members[1]).arg(&wal_flag).run_ok();
+    cluster.spawn_with(1, &[&wal_flag]).unwrap();
+    cluster.wait_ready(1, LONG_TIMEOUT).unwrap();
+    cluster.kill(1).unwrap();
+    let members = ctl(&url, "member list");
+
+    let member = &cluster.members[1];
+    let mistyped = member.dir.with_extension("mistyped");
+    let output = rejoin_with(&url, &mistyped, &member.peer_url).arg(&wal_flag).run();
+    assert!(!output.status.success() && output.stderr.contains("--data-dir"), "{output}");
+    assert!(!mistyped.exists() && !wal_dir.join("set-aside").exists());
     assert_eq!(ctl(&url, "member list"), members);
 }

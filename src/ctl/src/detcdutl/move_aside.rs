@@ -103,6 +103,13 @@ impl MoveAside {
         self.data_dir.join("member/snap/db").exists()
     }
 
+    /// Whether `--wal-dir` holds a log that a member has used, although the data directory has no
+    /// member. Moving that log would separate it from its checkpoints if `--data-dir` is mistyped.
+    pub(crate) fn has_wal_without_member(&self) -> bool {
+        let is_used = self.wal_dir.as_ref().is_some_and(|dir| dir.join("vote.0").exists());
+        is_used && !self.data_dir.join("member").exists()
+    }
+
     /// Whether no member has opened the directory yet, as after [`start_over`](Self::start_over).
     pub(crate) fn is_unused(&self) -> bool {
         matches!(self.data_dir.join("member/runs").try_exists(), Ok(false))

@@ -76,10 +76,21 @@ enum RejoinError {
     )]
     OtherUrls { id: u64, urls: String },
     #[error(
-        "the cluster at --endpoints runs etcd, which a detcd member can't join \
-         (docs/tutorials/migration.md). Nothing was changed"
+        "no member at --endpoints identifies itself as detcd at /version. If the cluster runs \
+         etcd, a detcd member can't join it (docs/tutorials/migration.md). Nothing was changed"
     )]
-    EtcdCluster,
+    NotDetcd,
+    #[error(
+        "member {0:x} at --peer-urls is running, and this data directory does not name it. Check \
+         both flags. Nothing was changed"
+    )]
+    OtherIsRunning(u64),
+    #[error(
+        "--wal-dir holds a member's log, but --data-dir has none of its other files. Check both \
+         flags. Nothing was changed. If the data directory is lost, start the member instead, \
+         which rebuilds it from its peers"
+    )]
+    NoDataDirectory,
     #[error(
         "this data directory is empty or unreadable, so it does not show which member to replace. \
          Nothing was changed. If the flags are correct, {0}"
@@ -172,7 +183,7 @@ pub(super) async fn rejoin(args: Rejoin, peer_urls: Vec<String>, options: &Optio
         .collect::<std::result::Result<Vec<_>, _>>()
         .map_err(|error| Failure::usage(format!("bad --peer-urls: {error}")))?;
     let mut client = options.connect().await?;
-    check_not_etcd(options).await?;
+    check_is_detcd(options).await?;
 
     // Lock first, so that a concurrent run can't change the members after they are listed. The
     // linearizable request proves that the cluster has a quorum.
@@ -182,6 +193,9 @@ pub(super) async fn rejoin(args: Rejoin, peer_urls: Vec<String>, options: &Optio
     let cluster_id = listed.header.unwrap_or_default().cluster_id;
     let at_urls = member_at(&listed.members, &peer_urls)?;
 
+    if directories.has_wal_without_member() {
+        return Err(RejoinError::NoDataDirectory.into());
+    }
     let owner = directories.owner().await;
     let replaced = match owner {
         Some(owner) => check_owner(owner, &listed, at_urls, &mut client, options).await?,
@@ -240,14 +254,11 @@ async fn replace(
     Ok(new)
 }
 
-/// Rejects a cluster whose members serve HTTP, but none of the pages that identify detcd.
-async fn check_not_etcd(options: &Options) -> Result<()> {
+/// Checks that the cluster does not run etcd. Every client port of detcd serves these pages.
+async fn check_is_detcd(options: &Options) -> Result<()> {
     let probes = probe_cluster(options).await?;
     let is_detcd = probes.iter().any(|probe| probe.version.is_some() || probe.page.is_some());
-    if !is_detcd && probes.iter().any(|probe| probe.metrics.is_some()) {
-        return Err(RejoinError::EtcdCluster.into());
-    }
-    Ok(())
+    if is_detcd { Ok(()) } else { Err(RejoinError::NotDetcd.into()) }
 }
 
 /// Whether `member` is a learner that has never started, as an interrupted run leaves it. A member
@@ -358,6 +369,9 @@ async fn check_no_owner<'a>(
     match at_urls {
         None => check_all_running(members, options).await.map(|()| None),
         Some(learner) if is_new_learner(learner) => Ok(at_urls),
+        Some(other) if responds(other, &probe_cluster(options).await?) => {
+            Err(RejoinError::OtherIsRunning(other.id).into())
+        }
         Some(_) => {
             Err(RejoinError::NoOwner(NextSteps::new(/* needs_move */ false, at_urls)).into())
         }
