@@ -8,7 +8,7 @@ use crate::support::members::{
     assert_start_fails, move_leader, wait_for_log_lines, wait_for_state, wipe,
 };
 use crate::support::timeouts::LONG_TIMEOUT;
-use crate::support::tools::{doctor, output_of, restore, salvage, start_with_backup};
+use crate::support::tools::{ctl, doctor, output_of, restore, salvage, start_with_backup};
 use detcd_proto::etcdserverpb as pb;
 use harness::{Cluster, Run, eventually_async};
 use pb::cluster_client::ClusterClient;
@@ -244,6 +244,11 @@ async fn member_that_is_ahead_of_a_wiped_majority_halts_at_startup() {
 async fn member_halts_instead_of_installing_the_snapshot_of_a_wiped_majority() {
     let mut cluster =
         wiped_majority(100, &["--snapshot-count=10", "--snapshot-catchup-entries=1"]).await;
+
+    // Defragment takes a checkpoint, after which the leader has only a snapshot to send.
+    for member in &cluster.members[..2] {
+        ctl(&member.client_url, "defrag");
+    }
 
     // Frozen peers do not answer the probe at startup. The new name must not be published into
     // their history either, because that would hide the fork.
