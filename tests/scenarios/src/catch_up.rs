@@ -31,6 +31,27 @@ fn follower_behind_the_retained_log_needs_a_snapshot() {
     });
 }
 
+/// The same task reclaims space and installs snapshots.
+#[test]
+fn snapshot_does_not_wait_until_the_file_system_has_freed_space() {
+    let scenario = Scenario::new().flag("snapshot-count", 10).flag("snapshot-catchup-entries", 1);
+    scenario.configure(|plan| plan.options.disks.reclaim_delay_ms = 60_000).run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        put_keys(&cluster.client(2), 30).await;
+        let client = cluster.client(2).with_timeout(secs(120));
+        let defragment = cluster.spawn(async move { client.defragment().await.unwrap() });
+
+        let isolation = cluster.isolate(2);
+        sleep(secs(6)).await;
+        put_keys(&cluster.client(0), 100).await;
+        sleep(secs(4)).await;
+        assert!(!defragment.is_finished());
+
+        isolation.end();
+        assert!(catches_up_from_a_snapshot(&cluster).await);
+    });
+}
+
 #[test]
 fn new_leader_catches_up_a_follower_without_a_snapshot() {
     Scenario::new().flag("snapshot-count", 10).run(async |cluster| {

@@ -50,6 +50,7 @@ pub(crate) async fn run(
         let mut result = transferred.unwrap_or(Ok(()));
         if is_transfer {
             drop_outdated_offer(&mut offers);
+            handles.checkpoints.has_offer.set(false);
         }
         if is_no_space(&result) {
             owner.copy_failed_at = Some(handles.context.clock.now());

@@ -255,7 +255,7 @@ impl Checkpointer {
         self.await_released(self.reclaim_policy.releasable.min(oldest_needed)).await
     }
 
-    /// Waits until the space of the log up to this index is free.
+    /// Waits until the space of the log up to this index is free, or a snapshot is offered.
     async fn await_released(&self, up_to: Index) -> Result<(), StorageError> {
         let handles = &self.handles;
         tokio::select! {
@@ -264,7 +264,16 @@ impl Checkpointer {
             // Time out in case the WAL's disk has stalled.
             () = handles.context.clock.sleep(handles.context.settings.election_timeout) => {}
         }
-        self.await_freed().await
+
+        // A file system may take seconds to free the space, and a member that needs a snapshot
+        // serves no client meanwhile. The installer waits for the space itself if it needs it.
+        let is_needed = handles.space.lacks_space();
+        let offered = handles.checkpoints.has_offer.wait_for(|has_offer| *has_offer);
+        tokio::select! {
+            biased;
+            freed = self.await_freed() => freed,
+            _ = offered, if !is_needed => Ok(()),
+        }
     }
 
     /// Waits until the file system has freed the space of deleted files.

@@ -851,6 +851,7 @@ impl Node {
         if let Some(offer) = ready.snapshot {
             self.handles.context.recorder.record(&recorder::Event::Transfer(Transfer::Offered));
             let _repeated = self.outputs.offers.try_send(offer);
+            self.handles.checkpoints.has_offer.set(true);
         }
 
         for ReadState { ctx, index } in ready.read_states {

@@ -97,6 +97,8 @@ pub struct CheckpointSchedule {
     pub(crate) manifests: Signal<Vec<u64>>,
     /// The result of the most recently completed `reclaim` request.
     reclaimed: Signal<Reclaimed>,
+    /// Whether a snapshot offer is queued for the checkpoint task.
+    pub(crate) has_offer: Signal<bool>,
     progress: Mutex<Progress>,
 }
 
@@ -146,6 +148,7 @@ impl CheckpointSchedule {
             newest: Signal::new(applied),
             manifests: Signal::default(),
             reclaimed: Signal::default(),
+            has_offer: Signal::new(false),
             progress,
         }
     }
