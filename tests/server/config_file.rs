@@ -95,6 +95,8 @@ fn lost_security_key_is_rejected_if_a_port_is_less_protected() {
         (clients("client-cert-auth: true, ca-file: c"), "ca-file"),
         (clients("trusted-ca-file: c, trusted-ca-file: null"), "trusted-ca-file"),
         (clients("trusted-ca-file: c, crl_file: r"), "crl_file"),
+        (clients("trusted-ca-file: c, crl: r"), "security.crl is"),
+        (clients("cacert: c"), "cacert"),
         (clients("trusted-ca-file: c, allowed-cn: [a], allowed-cn: [a, b]"), "allowed-cn"),
         (clients("trusted-ca-file: c, allowed-hostnames: [a]"), "allowed-hostnames"),
         (clients("") + "client-transport-securty: {trusted-ca-file: c}", "securty"),
@@ -147,6 +149,61 @@ fn ignored_security_flag_or_variable_is_rejected_if_a_port_is_less_protected() {
     let mut check = detcdutl();
     let output = check.arg("check-config").env("ETCD_CLIENT_CERTS_AUTH", "true").run();
     assert!(output.stderr.contains("ETCD_CLIENT_CERTS_AUTH"), "{output}");
+}
+
+#[test]
+fn client_variable_is_rejected_only_if_a_tls_port_is_less_protected() {
+    let dir = Directory::new();
+    let is_rejected = |file: String| {
+        let output = dir.run(detcdutl().arg("check-config").env("ETCD_CACERT", "other"), file);
+        output.stderr.contains("ETCD_CACERT")
+    };
+
+    assert!(is_rejected(HTTPS.to_string() + &clients("")));
+    assert!(!is_rejected(HTTPS.to_string() + &clients("trusted-ca-file: c")));
+    assert!(!is_rejected("name: plaintext".to_string()));
+}
+
+#[test]
+fn repeated_flag_is_rejected_if_a_port_is_less_protected() {
+    let dir = Directory::new();
+    let check = |flags: &str| {
+        let line = format!(
+            "check-config --listen-client-urls=https://127.0.0.1:1 --cert-file=c --key-file=k \
+             --advertise-client-urls=https://127.0.0.1:1 {flags}"
+        );
+        detcdutl().args(line.split(' ')).current_dir(&dir.0).run()
+    };
+
+    for flags in [
+        "--trusted-ca-file=c --client-crl-file=a --client-crl-file=b",
+        "--trusted-ca-file=c --trusted-ca-file=",
+        "--client-cert-auth --client-cert-auth=false",
+        "--listen-client-urls=http://127.0.0.1:1",
+    ] {
+        assert!(check(flags).stderr.contains("is overridden later"), "{flags}: {}", check(flags));
+    }
+    for flags in [
+        "--trusted-ca-file=other --trusted-ca-file=c --cert-file=other --cert-file=c",
+        "--trusted-ca-file=c --client-cert-auth --client-cert-auth",
+        "--name=a --name=b --data-dir=a --data-dir=b",
+    ] {
+        assert!(!check(flags).stderr.contains("overridden"), "{flags}: {}", check(flags));
+    }
+}
+
+#[test]
+fn repeated_configuration_file_is_rejected_if_a_port_is_less_protected() {
+    let dir = Directory::new();
+    let mtls = HTTPS.to_string() + &clients("trusted-ca-file: c");
+    fs::write(dir.0.join("first.yml"), &mtls).unwrap();
+    let check = |last| dir.run(detcdutl().args(["check-config", "--config-file=first.yml"]), last);
+
+    for last in [HTTPS.to_string() + &clients(""), "name: plaintext".to_string()] {
+        let output = check(last);
+        assert!(output.stderr.contains("in first.yml is overridden"), "{output}");
+    }
+    assert_eq!(check(mtls.clone()).stdout, dir.check(mtls).stdout);
 }
 
 #[test]

@@ -716,6 +716,8 @@ pub struct ExplicitFlags {
     pub warnings: Vec<Warning>,
     /// The settings that were given but have no effect.
     pub(crate) ignored: Vec<Mention>,
+    /// The paths of all `--config-file` flags but the last.
+    pub(crate) overridden_files: Vec<String>,
 }
 
 /// A setting that was given but has no effect.
@@ -737,6 +739,8 @@ pub(crate) enum Reason {
     Unrecognized,
     #[error("is overridden by a duplicate key or section")]
     Overridden,
+    #[error("is overridden later on the command line")]
+    Repeated,
     #[error("is ignored because a configuration file is used")]
     BesideFile,
 }

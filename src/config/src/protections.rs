@@ -1,9 +1,10 @@
 //! Rejects a configuration that is less protected than one of its ignored settings asks.
 //!
-//! etcd ignores misspelled keys, all but the last of duplicate keys, and any flags that accompany a
-//! configuration file. Many working deployments contain such settings, so they are errors only if
-//! the protection that they describe is missing from the final configuration. A data or
-//! WAL directory counts as a protection, because a member that ignores it starts without its data.
+//! etcd ignores misspelled keys, all but the last of duplicate keys or flags, and any flags that
+//! accompany a configuration file. Many working deployments contain such settings, so they are
+//! errors only if the protection that they describe is missing from the final configuration. A data
+//! or WAL directory counts as a protection, because a member that ignores it starts without its
+//! data.
 
 use crate::flags::{FLAGS, Flags, Mention, Reason};
 use crate::go_syntax::parse_bool;
@@ -13,15 +14,19 @@ use std::path::Path;
 
 /// Names of protective settings in the form that [`letters`] returns, each with its flag for the
 /// client ports and for the peer ports.
-const SPELLINGS: [(&str, [&str; 2]); 24] = [
+const SPELLINGS: [(&str, [&str; 2]); 27] = [
     ("clientcertauth", ["client-cert-auth", "peer-client-cert-auth"]),
     ("certauth", ["client-cert-auth", "peer-client-cert-auth"]),
     ("trustedcafile", ["trusted-ca-file", "peer-trusted-ca-file"]),
     ("trustedca", ["trusted-ca-file", "peer-trusted-ca-file"]),
     // The name of `trusted-ca-file` before etcd 3.4.
     ("cafile", ["trusted-ca-file", "peer-trusted-ca-file"]),
+    // etcdctl's name for a CA.
+    ("cacert", ["trusted-ca-file", "peer-trusted-ca-file"]),
+    ("cacertfile", ["trusted-ca-file", "peer-trusted-ca-file"]),
     ("certfile", ["cert-file", "peer-cert-file"]),
     ("crlfile", ["client-crl-file", "peer-crl-file"]),
+    ("crl", ["client-crl-file", "peer-crl-file"]),
     ("allowedcn", ["client-cert-allowed-cn", "peer-cert-allowed-cn"]),
     ("certallowedcn", ["client-cert-allowed-cn", "peer-cert-allowed-cn"]),
     ("allowedhostname", ["client-cert-allowed-hostname", "peer-cert-allowed-hostname"]),
@@ -167,9 +172,11 @@ fn is_missing(actual: &Flags, tls: &Tls, flag: &str, mention: &Mention) -> bool 
 /// real flag, which results in the directory `used`.
 fn is_unused(mention: &Mention, setting: &str, used: &Path) -> bool {
     // Service units and container images preset `ETCD_DATA_DIR`, and a YAML anchor may provide a
-    // default. A configuration that names its own directory overrides these on purpose.
+    // default, as may an earlier flag. A configuration that names its own directory overrides these
+    // on purpose.
     let is_variable = mention.reason == Reason::BesideFile && mention.name.starts_with("ETCD_");
-    if !setting.is_empty() && (is_variable || !mention.section.is_empty()) {
+    let is_default = mention.reason == Reason::Repeated || !mention.section.is_empty();
+    if !setting.is_empty() && (is_variable || is_default) {
         return false;
     }
 
@@ -184,7 +191,7 @@ fn is_missing_on_port(port: &PortTls, urls: &[Url], setting: &str, asked: &str) 
         "client-cert-auth" => is_true(asked) && !(has_tls && port.asks_for_certificates()),
         "trusted-ca-file" => has_tls && port.trusted_ca_file.is_empty(),
         "cert-file" => has_tls && port.cert_file.is_empty(),
-        "crl-file" | "client-crl-file" => port.crl_file != asked,
+        "crl-file" | "client-crl-file" => has_tls && port.crl_file != asked,
         "cert-allowed-cn" | "client-cert-allowed-cn" => allows_more(&port.allowed_names, asked),
         "cert-allowed-hostname" | "client-cert-allowed-hostname" => {
             allows_more(&port.allowed_hostnames, asked)

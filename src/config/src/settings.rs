@@ -207,8 +207,8 @@ pub enum Start {
     Version,
 }
 
-/// Reads the configuration from all three sources. `read_file` is called if a configuration file is
-/// given.
+/// Reads the configuration from all three sources. `read_file` is called for each configuration
+/// file that is given.
 ///
 /// # Errors
 ///
@@ -216,7 +216,7 @@ pub enum Start {
 pub fn load(
     args: &[String],
     variables: &[(String, String)],
-    read_file: impl FnOnce(&str) -> io::Result<String>,
+    mut read_file: impl FnMut(&str) -> io::Result<String>,
 ) -> Result<Start, ConfigError> {
     let (action, file) = sources::parse_args(args)?;
     let mut given = match action {
@@ -225,15 +225,23 @@ pub fn load(
         Action::Run(given) => given,
     };
 
+    let mut load_file = |path: &str| -> Result<ExplicitFlags, ConfigError> {
+        let text = read_file(path)
+            .map_err(|error| SettingError::Unreadable { path: path.to_string(), error })?;
+        parse_file(&text).map_err(|error| ConfigError::Invalid(format!("{path}: {error}")))
+    };
+
+    let mut ignored = std::mem::take(&mut given.ignored);
+    for path in std::mem::take(&mut given.overridden_files) {
+        ignored.extend(overridden_settings(&path, load_file(&path)?));
+    }
+
     let variable = variables.iter().find(|(name, _)| name == "ETCD_CONFIG_FILE");
     let file = file.or_else(|| variable.map(|(_, path)| path.clone()));
     match file.filter(|path| !path.is_empty()) {
         Some(path) => {
-            let text = read_file(&path)
-                .map_err(|error| SettingError::Unreadable { path: path.clone(), error })?;
             let flags = std::mem::take(&mut given.values);
-            given = parse_file(&text)
-                .map_err(|error| ConfigError::Invalid(format!("{path}: {error}")))?;
+            given = load_file(&path)?;
             ignore_other_sources(&mut given, &flags, variables);
         }
         None => {
@@ -245,11 +253,21 @@ pub fn load(
         }
     }
 
-    let ignored = std::mem::take(&mut given.ignored);
+    ignored.append(&mut given.ignored);
     let config = Config::new(given)?;
     protections::check(&config.flags, &config.tls, &ignored)
         .map_err(|error| ConfigError::Invalid(error.to_string()))?;
     Ok(Start::Run(Box::new(config)))
+}
+
+/// The settings of the `file` at `path`, which a later `--config-file` replaces.
+fn overridden_settings(path: &str, file: ExplicitFlags) -> impl Iterator<Item = Mention> {
+    let settings = file.values.into_iter().map(|(name, value)| Mention::of_flag(name, &value));
+    settings.chain(file.ignored).map(move |mention| Mention {
+        spelling: format!("{} in {path}", mention.name),
+        reason: Reason::Repeated,
+        ..mention
+    })
 }
 
 /// Records the flags and environment variables that a configuration file replaces.

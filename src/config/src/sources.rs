@@ -46,7 +46,7 @@ pub fn parse_args(args: &[String]) -> Result<(Action, Option<String>), ConfigErr
     }
 
     let mut given = ExplicitFlags::default();
-    let mut file = None;
+    let mut file: Option<String> = None;
     // The previous flag, if it was a boolean without a value. Used for error hints.
     let mut bare_flag = None;
     let mut args = args.iter().map(String::as_str);
@@ -72,6 +72,7 @@ pub fn parse_args(args: &[String]) -> Result<(Action, Option<String>), ConfigErr
             "version" => return Ok((Action::Version, None)),
             "config-file" => {
                 let path = value.or_else(|| args.next()).ok_or_else(|| missing_value(name))?;
+                given.overridden_files.extend(file.filter(|earlier| earlier != path));
                 file = if path.is_empty() { None } else { Some(path.to_string()) };
                 continue;
             }
@@ -87,7 +88,13 @@ pub fn parse_args(args: &[String]) -> Result<(Action, Option<String>), ConfigErr
         check(&flag, value).map_err(|cause| {
             ConfigError::Usage(format!("invalid value {value:?} for flag -{name}: {cause}"))
         })?;
+
+        let earlier = given.values.get(flag.name).cloned();
         given.set(name, value);
+        if let Some(earlier) = earlier.filter(|earlier| *earlier != given.values[flag.name]) {
+            let mention = Mention::of_flag(flag.name, &earlier);
+            given.ignored.push(Mention { reason: Reason::Repeated, ..mention });
+        }
     }
     Ok((Action::Run(given), file))
 }

@@ -97,7 +97,7 @@ fn generated_settings() -> Vec<(Options, Flags)> {
 
 fn parse(source: SettingsSource, flags: &Flags) -> Config {
     let CommandLine { args, variables, file } = CommandLine::new(source, flags.clone());
-    match settings::load(&args, &variables, |_| Ok(file)) {
+    match settings::load(&args, &variables, |_| Ok(file.clone())) {
         Ok(settings::Start::Run(config)) => *config,
         other => panic!("{other:?} for {flags:?} from {source:?}"),
     }
