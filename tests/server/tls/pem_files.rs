@@ -29,6 +29,7 @@ fn damaged_bundles(first: &str, second: &str) -> Vec<Vec<u8>> {
         format!("{first}{}", &second[..8]),
         format!("{first}{}", second.replace("BEGIN ", "BEGIN OLD ").replace("END ", "END OLD ")),
         format!("{truncated_first}{second}"),
+        format!("{first}{}", second.replace("BEGIN ", "begin ").replace("END ", "end ")),
     ];
 
     let mut bundles = Vec::from(texts.map(String::into_bytes));

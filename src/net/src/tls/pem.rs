@@ -32,7 +32,7 @@ enum Problem {
     ByteOrderMark,
     #[error(
         "damaged or unmatched PEM boundary: each -----BEGIN and -----END must be alone on its \
-         line, without indentation"
+         line, in upper case and without indentation"
     )]
     Boundary,
     #[error("this PEM block is incomplete")]
@@ -166,7 +166,13 @@ fn is_comment(line: &[u8]) -> bool {
 fn resembles_boundary(line: &[u8]) -> bool {
     let contains = |word: &str| line.windows(word.len()).any(|part| part == word.as_bytes());
     let has_keyword = contains("BEGIN ") || contains("END ");
-    contains("--BEGIN")
+    let contains_in_any_case = |word: &str| {
+        line.windows(word.len()).any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
+    };
+    let has_boundary_in_any_case = ["--BEGIN", "--END"].into_iter().any(contains_in_any_case)
+        && LABEL_ENDINGS.into_iter().any(contains_in_any_case);
+    has_boundary_in_any_case
+        || contains("--BEGIN")
         || contains("--END")
         || (has_keyword && LABEL_ENDINGS.into_iter().any(contains))
 }
