@@ -5,6 +5,7 @@ use crate::store::Store;
 use bytes::Bytes;
 use detcd_env::Disk;
 use detcd_env::locks::Mutex;
+use detcd_storage::length_in_memory;
 use futures::future::BoxFuture;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -96,7 +97,7 @@ impl Store for Directory {
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Bytes>> {
         Box::pin(async move {
             let file = self.disk.open_to_read(&self.path.join(name)).await?;
-            let length = usize::try_from(file.len().await?).map_err(io::Error::other)?;
+            let length = length_in_memory(file.len().await?)?;
             file.read(0, length).await
         })
     }

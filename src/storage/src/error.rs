@@ -249,6 +249,28 @@ impl<T> IoContext<T> for io::Result<T> {
     }
 }
 
+/// Converts the length of a file that is about to be read into memory.
+///
+/// Files have no fixed size limit, because the settings determine how large a request can be. A
+/// failed allocation aborts the process, so a large one is tried first.
+///
+/// # Errors
+///
+/// Returns `OutOfMemory`, which does not count as corruption, if the allocation would fail.
+pub fn length_in_memory(file_bytes: u64) -> io::Result<usize> {
+    const UNCHECKED_BYTES_MAX: usize = 64 << 20;
+
+    let length = usize::try_from(file_bytes).unwrap_or(usize::MAX);
+    let mut trial = Vec::<u8>::new();
+    if length > UNCHECKED_BYTES_MAX && trial.try_reserve_exact(length).is_err() {
+        let text = format!("the file has {file_bytes} bytes, which do not fit in memory");
+        return Err(io::Error::new(io::ErrorKind::OutOfMemory, text));
+    }
+    // The compiler may otherwise remove the unused allocation.
+    std::hint::black_box(trial);
+    Ok(length)
+}
+
 /// Whether the disk is full, or the user's quota on it is used up.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
@@ -302,6 +324,7 @@ fn advice(error: &io::Error) -> &'static str {
         io::ErrorKind::NotFound => {
             "check whether its directory was removed, emptied or replaced, or is not mounted"
         }
+        io::ErrorKind::OutOfMemory => "check the file's size and this process's memory limit",
         _ if is_bad_inode(error) => "the file system is damaged: unmount it and run fsck",
         _ => "check the device, its mount and the owner of the directory",
     }

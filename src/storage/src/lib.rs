@@ -45,7 +45,7 @@ pub use data_file::{record, writer as data_file_writer};
 pub use directory::has_damaged;
 pub use directory::lock as lock_directory;
 pub use directory::{lock_file, remove_unneeded};
-pub use error::{StorageError, is_bad_inode, read_with_retry};
+pub use error::{StorageError, is_bad_inode, length_in_memory, read_with_retry};
 pub use move_aside::{MovedAside, is_move_unfinished, move_aside};
 pub use reserve::Reserve;
 pub use restore_marker::{is_restore_unfinished, restore_marker_path};

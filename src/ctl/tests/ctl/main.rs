@@ -17,6 +17,7 @@ mod etcd_flags;
 mod help;
 mod hints;
 mod input;
+mod large_files;
 mod overwrites;
 mod portable;
 mod restore_newest;

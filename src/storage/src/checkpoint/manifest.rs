@@ -12,7 +12,7 @@ use crate::data_file::DataFileMeta;
 use crate::data_file::record::RecordRevision;
 use crate::data_file::writer::create_or_replace;
 use crate::directory::temporary_path;
-use crate::error::{IoContext, StorageError, read_with_retry};
+use crate::error::{IoContext, StorageError, length_in_memory, read_with_retry};
 
 use crate::varint::Reader;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -289,8 +289,7 @@ impl Manifest {
     ) -> Result<Manifest, StorageError> {
         let path = dir.join(file_name(sequence));
         let file = disk.open_to_read(&path).await.read_context(&path, 0)?;
-        let length = usize::try_from(file.len().await.read_context(&path, 0)?)
-            .expect("manifest fits in memory");
+        let length = file.len().await.and_then(length_in_memory).read_context(&path, 0)?;
         let bytes = read_with_retry(|| file.read(0, length)).await.read_context(&path, 0)?;
         let manifest = Manifest::decode(&bytes, &path)?;
         if manifest.sequence != sequence {

@@ -10,7 +10,7 @@
 //! may be modified.
 
 use crate::directory;
-use crate::error::{IoContext, StorageError, is_bad_inode};
+use crate::error::{IoContext, StorageError, is_bad_inode, length_in_memory};
 use crate::wal::Wal;
 use detcd_env::Disk;
 use serde::{Deserialize, Serialize};
@@ -206,8 +206,7 @@ async fn read(disk: &dyn Disk, member_dir: &Path) -> Result<Option<Location>, St
         return Ok(None);
     }
     let file = disk.open_to_read(&path).await.read_context(&path, 0)?;
-    let mut bytes =
-        vec![0; usize::try_from(file.len().await.read_context(&path, 0)?).unwrap_or(usize::MAX)];
+    let mut bytes = vec![0; file.len().await.and_then(length_in_memory).read_context(&path, 0)?];
     file.read_at(0, &mut bytes).await.read_context(&path, 0)?;
 
     let location: Location = serde_json::from_slice(&bytes)

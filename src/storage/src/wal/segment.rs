@@ -5,7 +5,7 @@
 //! no sector with other data.
 
 use crate::directory::temporary_path;
-use crate::error::{IoContext, StorageError};
+use crate::error::{IoContext, StorageError, length_in_memory};
 use crate::wal::frame::{self, BatchPosition, u32_at};
 use detcd_env::Threshold;
 use detcd_env::{Disk, File};
@@ -261,8 +261,7 @@ async fn load(
     file: Arc<dyn File>,
     name: SegmentName,
 ) -> Result<Segment, StorageError> {
-    let length = usize::try_from(file.len().await.read_context(&path, 0)?)
-        .expect("a segment fits in memory");
+    let length = file.len().await.and_then(length_in_memory).read_context(&path, 0)?;
     let bytes = read_sparsely(&*file, length).await.read_context(&path, 0)?;
     let header = SegmentHeader::decode(&bytes, &path)?;
     if header.name != name {
@@ -316,7 +315,7 @@ pub(crate) async fn read_damaged(
 ) -> Result<DamagedSegment, StorageError> {
     let opened = async {
         let file = disk.open_to_read(path).await?;
-        io::Result::Ok((file.len().await?, file))
+        io::Result::Ok((length_in_memory(file.len().await?)?, file))
     };
     let (length, file) = match opened.await.read_context(path, 0) {
         Ok(opened) => opened,
@@ -325,7 +324,7 @@ pub(crate) async fn read_damaged(
     };
 
     let mut unreadable_end = 0;
-    let mut bytes = vec![0; usize::try_from(length).expect("a segment fits in memory")];
+    let mut bytes = vec![0; length];
     for (i, block) in bytes.chunks_mut(BLOCK_BYTES).enumerate() {
         match file.read_at((i * BLOCK_BYTES) as u64, block).await.read_context(path, 0) {
             Ok(()) => {}

@@ -104,6 +104,7 @@ impl Store for S3 {
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Bytes>> {
         Box::pin(async move {
             let object = self.bucket().await?.get(&self.path(name)).await.map_err(to_io)?;
+            detcd_storage::length_in_memory(object.meta.size)?;
             object.bytes().await.map_err(to_io)
         })
     }
