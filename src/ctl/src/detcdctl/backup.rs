@@ -7,7 +7,7 @@ use crate::detcdctl::commands::snapshot;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::hint;
 use crate::detcdctl::options::Options;
-use crate::detcdctl::partial_file::PartialFile;
+use crate::detcdctl::partial_file::{PartialFile, Reservation};
 use crate::help::positionals;
 use crate::local_error::prefixed;
 use clap::{Arg, Args};
@@ -25,6 +25,9 @@ use std::time::{Duration, SystemTime};
 
 /// How long the member may take to hash its data, unless `--command-timeout` is longer.
 const HASH_TIMEOUT: Duration = Duration::from_mins(2);
+/// Together, these allow a minute to find an unused file name.
+const NAME_ATTEMPTS_MAX: u32 = 300;
+const NAME_RETRY_PAUSE: Duration = Duration::from_millis(200);
 const NOT_COMPARED: &str = "Note: the cluster was compacted during the backup, so the hashes can't \
     be compared. The backup's own checksum and all its records are intact.";
 
@@ -96,16 +99,15 @@ pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command
     fs::create_dir_all(&dir).map_err(|error| prefixed(dir.display(), error))?;
 
     loop {
-        let path = dir.join(file_name(SystemTime::now()));
-        let done = take_backup(&path, options).await;
-        if let Ok(checked) = &done {
-            delete_old(&dir, keep, &path, checked.revision).await?;
+        let done = take_backup(&dir, options).await;
+        if let Ok((path, checked)) = &done {
+            delete_old(&dir, keep, path, checked.revision).await?;
             // The container image has no `ls`, so this is the only way to see the backups there.
             for path in list(&dir)? {
                 eprintln!("kept {}", path.display());
             }
         }
-        let done = done.and_then(|checked| checked.require_current(&path));
+        let done = done.and_then(|(path, checked)| checked.require_current(&path));
 
         // With `--every`, a failed backup is reported, and the next one is tried as planned.
         let Some(every) = every else { return done };
@@ -116,8 +118,9 @@ pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command
     }
 }
 
-/// Downloads a backup to `path`, and checks it.
-async fn take_backup(path: &Path, options: &Options) -> Result<Checked> {
+/// Downloads a backup to a new file in `dir`, and checks it.
+async fn take_backup(dir: &Path, options: &Options) -> Result<(PathBuf, Checked)> {
+    let path = dir.join(file_name(SystemTime::now()));
     let mut client = options.connect().await?;
 
     // A member serves snapshots even after days of being partitioned. A linearizable read ensures
@@ -130,7 +133,7 @@ async fn take_backup(path: &Path, options: &Options) -> Result<Checked> {
         client = current;
     }
 
-    let mut part = PartialFile::create(path)?;
+    let mut part = PartialFile::create(&path)?;
     snapshot::Download::start(&client).await?.write(&mut part).await?;
     let mut checked = check(&mut client, part.path()).await?;
 
@@ -146,14 +149,28 @@ async fn take_backup(path: &Path, options: &Options) -> Result<Checked> {
         checked.verification = Verification::MayBeStale;
     }
 
+    let (path, _reservation) = reserve_name(&mut part, path).await?;
+
     // Write the marker first, so that a crash can't make an unverified backup look verified.
     if checked.verification != Verification::Compared {
-        fs::write(marker_path(path), "")?;
+        fs::write(marker_path(&path), "")?;
     }
     part.publish()?;
 
     println!("{}: {checked}", path.display());
-    Ok(checked)
+    Ok((path, checked))
+}
+
+/// Reserves `path` for `part` or, if another backup has that name, the name of a later second.
+async fn reserve_name(part: &mut PartialFile, mut path: PathBuf) -> Result<(PathBuf, Reservation)> {
+    for _ in 0..NAME_ATTEMPTS_MAX {
+        if let Some(reservation) = part.reserve(&path)? {
+            return Ok((path, reservation));
+        }
+        tokio::time::sleep(NAME_RETRY_PAUSE).await;
+        path.set_file_name(file_name(SystemTime::now()));
+    }
+    Err(Failure::of(format!("{} already exists: check the clock", path.display())))
 }
 
 /// The path of the empty marker file for a backup that was not compared with the cluster. It is

@@ -60,6 +60,28 @@ impl PartialFile {
         Ok(())
     }
 
+    /// Changes the target to `target`, in the same directory, unless that name is in use. No other
+    /// run can reserve the name until the result is dropped.
+    pub(crate) fn reserve(&mut self, target: &Path) -> io::Result<Option<Reservation>> {
+        // Some network file systems support neither hard links nor an exclusive rename.
+        let name = target.file_name().unwrap_or_default().display();
+        let path = target.with_file_name(format!(".{name}.reserved"));
+        match create_private(&path) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(None),
+            created => drop(created.map_err(with_path(target))?),
+        }
+        let reservation = Reservation(path);
+
+        match target.symlink_metadata() {
+            Ok(_) => Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.target = target.to_path_buf();
+                Ok(Some(reservation))
+            }
+            Err(error) => Err(with_path(target)(error)),
+        }
+    }
+
     /// Syncs the file, and renames it to its target.
     pub(crate) fn publish(self) -> io::Result<()> {
         self.file.sync_all().map_err(with_path(&self.target))?;
@@ -75,6 +97,15 @@ impl Drop for PartialFile {
     fn drop(&mut self) {
         // Ignore the error: after `publish`, the temporary path no longer exists.
         fs::remove_file(&self.path).ok();
+    }
+}
+
+/// An empty file that reserves a target's name until it is dropped.
+pub(crate) struct Reservation(PathBuf);
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        fs::remove_file(&self.0).ok();
     }
 }
 

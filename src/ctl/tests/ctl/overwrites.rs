@@ -37,6 +37,21 @@ fn backup_deletes_only_with_keep_and_names_each_file() {
 }
 
 #[test]
+fn backups_in_the_same_second_get_different_names() {
+    let cluster = start(1, &[]);
+    let url = &cluster.endpoints()[0];
+    let dir = cluster.members[0].dir.with_file_name("backups");
+    let line = format!("backup {} --command-timeout=60s", dir.display());
+
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| stdout_of(url, &line, ""));
+        }
+    });
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 4);
+}
+
+#[test]
 fn snapshot_replaces_only_a_snapshot_or_an_empty_file() {
     let cluster = start(1, &[]);
     let url = &cluster.endpoints()[0];
@@ -66,6 +81,13 @@ fn snapshot_replaces_only_a_snapshot_or_an_empty_file() {
     for _ in 0..2 {
         save("empty").into_result().unwrap();
     }
+
+    // An etcd member's database is a snapshot without the checksum.
+    let snapshot = fs::read(path("empty")).unwrap();
+    let database = &snapshot[..snapshot.len() - 32];
+    fs::write(path("db"), database).unwrap();
+    assert_fails(&save("db"), "database of an etcd member");
+    assert!(fs::read(path("db")).unwrap() == database);
 }
 
 #[test]
