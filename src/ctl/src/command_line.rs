@@ -71,18 +71,8 @@ pub(crate) fn invoked_command(root: &Command) -> String {
 
 /// Makes a command and all its subcommands parse their arguments as Go's cobra and pflag do.
 pub(crate) fn go_style(command: Command) -> Command {
-    command.args_override_self(true).mut_args(go_flag).mut_subcommands(|inner| {
-        go_style(inner).disable_help_subcommand(true).mut_subcommands(ignore_positionals)
-    })
-}
-
-/// Makes a command without positional arguments, such as `lease list`, ignore any that it is given,
-/// as etcdctl does.
-fn ignore_positionals(command: Command) -> Command {
-    if command.get_positionals().next().is_some() {
-        return command;
-    }
-    command.arg(Arg::new("words").num_args(0..).hide(true))
+    let command = command.args_override_self(true).mut_args(go_flag);
+    command.mut_subcommands(|inner| go_style(inner).disable_help_subcommand(true))
 }
 
 /// Makes a flag accept its values as Go's pflag does.

@@ -16,7 +16,7 @@ pub(crate) fn ask_password(prompt: &str) -> io::Result<String> {
 }
 
 /// Asks for a new password twice.
-pub(crate) fn ask_new_password(user: &str) -> Result<String> {
+pub(crate) async fn ask_new_password(user: &str) -> Result<String> {
     let user = printable(user);
     let password = ask(&format!("Password of {user}: ")).map_err(cannot_ask)?;
     check_new_password(&password)?;
@@ -27,6 +27,12 @@ pub(crate) fn ask_new_password(user: &str) -> Result<String> {
     let prompt = format!("Type password of {user} again for confirmation: ");
     if password != ask(&prompt).map_err(cannot_ask)? {
         return Err(Failure::usage("given passwords are different"));
+    }
+
+    if !io::stdin().is_terminal()
+        && stdin_lines()?.leftover_unless_idle(password.clone().into()).await?.is_some()
+    {
+        return Err(Failure::usage("stdin has more lines than the password and its confirmation"));
     }
     Ok(password)
 }

@@ -77,3 +77,13 @@ fn member_names_are_escaped_in_reports_and_quoted_in_commands() {
     let saved = saved.args(["--save", "it's $HOME.json"]).run();
     assert_eq!(last_words(&saved, "detcdutl triage "), "<it's $HOME.json><OTHER_FILES>");
 }
+
+#[test]
+fn member_add_quotes_its_variables_as_etcdctl_does() {
+    let cluster = start(1, &[]);
+    let args = ["member", "add", "x\x1b[31m\"", "--learner", "--peer-urls=http://127.0.0.1:1"];
+    let output = run(&cluster.endpoints()[0], &args.map(String::from), "");
+
+    assert!(output.stdout.contains(r#"ETCD_NAME="x\x1b[31m\"""#), "{output}");
+    assert!(output.stdout.contains(r#"x\x1b[31m\"=http://127.0.0.1:1"#), "{output}");
+}

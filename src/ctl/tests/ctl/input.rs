@@ -90,6 +90,43 @@ fn extra_words_are_rejected() {
 }
 
 #[test]
+fn command_without_arguments_rejects_them() {
+    let cluster = start(1, &[]);
+    let url = &cluster.endpoints()[0];
+
+    for command in [
+        "endpoint health",
+        "endpoint status",
+        "endpoint hashkv",
+        "defrag",
+        "member list",
+        "lease list",
+        "downgrade cancel",
+    ] {
+        assert_rejected(url, &format!("{command} 127.0.0.1:1"), "", "unexpected argument");
+    }
+}
+
+#[test]
+fn line_with_too_many_words_is_rejected() {
+    let cluster = start(1, &[]);
+    let input = format!("\nput {}\n\n\n", "a ".repeat(1000));
+    assert_rejected(&cluster.endpoints()[0], "txn", &input, "limit of 1000 words");
+}
+
+#[test]
+fn input_after_the_password_confirmation_is_rejected() {
+    let cluster = start(1, &["--bcrypt-cost=4"]);
+    let url = &cluster.endpoints()[0];
+    stdout_of(url, "user add old", "pw\npw\n\n");
+
+    for line in ["user add new", "user passwd old"] {
+        assert_rejected(url, line, "pw\npw\nmore\n", "more lines than the password");
+    }
+    assert_eq!(stdout_of(url, "user list", ""), "old\n");
+}
+
+#[test]
 fn new_password_is_never_empty_or_cut_short() {
     let cluster = start(1, &["--bcrypt-cost=4"]);
     let url = &cluster.endpoints()[0];

@@ -224,7 +224,7 @@ async fn enable(options: &Options) -> Result<()> {
 }
 
 async fn new_password(user: &str, is_interactive: bool) -> Result<String> {
-    if is_interactive { ask_new_password(user) } else { read_new_password().await }
+    if is_interactive { ask_new_password(user).await } else { read_new_password().await }
 }
 
 /// Runs `user add`. Unless `--no-password` is set, the password comes from its flag,

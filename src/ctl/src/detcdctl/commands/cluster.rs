@@ -8,6 +8,7 @@ use crate::detcdctl::failure::cause::BadArgument;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::fields::Fields;
+use crate::detcdctl::output::quoting::quote;
 use crate::detcdctl::output::{Format, json, print};
 use crate::help::{examples, positionals};
 use clap::{Args, Subcommand};
@@ -244,11 +245,13 @@ async fn add(words: &[String], peer_urls: &str, is_learner: bool, options: &Opti
     let learner = if added.is_learner { "as learner " } else { "" };
     let cluster = response.header.unwrap_or_default().cluster_id;
     let text = format!(
-        "Member {:16x} added {learner}to cluster {cluster:16x}\n\nETCD_NAME={name:?}\n\
-         ETCD_INITIAL_CLUSTER=\"{}\"\nETCD_INITIAL_ADVERTISE_PEER_URLS={peer_urls:?}\n\
+        "Member {:16x} added {learner}to cluster {cluster:16x}\n\nETCD_NAME={}\n\
+         ETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
          ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
         added.id,
-        initial_cluster.join(","),
+        quote(name.as_bytes()),
+        quote(initial_cluster.join(",").as_bytes()),
+        quote(peer_urls.as_bytes()),
     );
     options.output.print("MemberAddResponse", &response, || text, |_| {});
     Ok(())

@@ -48,8 +48,6 @@ enum Query {
 /// Defragment members (unnecessary with detcd).
 #[derive(Args)]
 pub(crate) struct Defrag {
-    #[arg(hide = true)]
-    words: Vec<String>,
     /// Use all endpoints from the cluster's member list.
     #[arg(long)]
     cluster: bool,

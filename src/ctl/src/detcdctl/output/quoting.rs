@@ -2,6 +2,9 @@
 
 use detcd_env::escape::is_unprintable;
 
+/// The limit for [`split`]. Parsing a word as an argument takes far more memory than its text.
+const WORDS_MAX: usize = 1000;
+
 /// Quotes bytes like Go's `%q`.
 pub(crate) fn quote(bytes: &[u8]) -> String {
     let mut quoted = String::from("\"");
@@ -99,18 +102,26 @@ pub(crate) fn split_before(text: &[u8], matches: impl Fn(&u8) -> bool) -> (&[u8]
     text.split_at(text.iter().position(matches).unwrap_or(text.len()))
 }
 
-/// A line that can't be split into words. Holds the rest of the line, starting at the invalid word.
+/// A line that can't be split into words.
 #[derive(Debug, thiserror::Error)]
-#[error("unterminated quote, unknown escape sequence or text after a closing quote: {0}")]
-pub(crate) struct QuoteError(String);
+pub(crate) enum SplitError {
+    /// Holds the rest of the line, starting at the invalid word.
+    #[error("unterminated quote, unknown escape sequence or text after a closing quote: {0}")]
+    Quoting(String),
+    #[error("a line exceeds the limit of {WORDS_MAX} words; quote text that contains spaces")]
+    TooManyWords,
+}
 
 /// Splits a line into words, like etcdctl's `Argify`. Only ASCII whitespace separates words, so a
 /// key may contain U+00A0 or U+3000. Single-quoted text is literal, and double-quoted text uses
 /// Go's escapes.
-pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, QuoteError> {
+pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, SplitError> {
     let mut words = Vec::new();
     let mut rest = line.trim_ascii_start();
     while let Some(first) = rest.first() {
+        if words.len() == WORDS_MAX {
+            return Err(SplitError::TooManyWords);
+        }
         let word = match first {
             b'"' => unquote(rest),
             b'\'' => {
@@ -125,7 +136,8 @@ pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, QuoteError> {
 
         // A shell reads `"a"z` as one word. As two, it would make `del` delete a range.
         let word = word.filter(|(_, after)| after.first().is_none_or(u8::is_ascii_whitespace));
-        let (word, after) = word.ok_or_else(|| QuoteError(String::from_utf8_lossy(rest).into()))?;
+        let (word, after) =
+            word.ok_or_else(|| SplitError::Quoting(String::from_utf8_lossy(rest).into()))?;
         words.push(word);
         rest = after.trim_ascii_start();
     }
