@@ -103,7 +103,7 @@ async fn auth_enable_cancels_only_watches_with_unauthorized_certificates() {
 #[tokio::test]
 async fn revoking_a_certificate_ends_only_its_established_connections() {
     let files = Files::new();
-    files.write("crl", &files.ca.revoke(&[9]));
+    files.write("crl", files.ca.revoke(&[9]));
     let flags = [files.client_port_flags(), vec![files.flag("client-crl-file", "crl")]].concat();
     let cluster = start_with_client_tls(1, &flags);
     let url = &cluster.members[0].client_url;
@@ -121,7 +121,7 @@ async fn revoking_a_certificate_ends_only_its_established_connections() {
     }
 
     // The writer's handshake reloads the list.
-    files.write("crl", &files.ca.revoke(&[3, 9]));
+    files.write("crl", files.ca.revoke(&[3, 9]));
     put(connect_with(files.client_with_serial(5, "carol"), url).await, "b").await.unwrap();
 
     for (mut responses, is_revoked) in watches {

@@ -387,7 +387,7 @@ async fn was_removed(id: u64, client: &mut Client, options: &Options) -> Result<
     println!("Reading a snapshot to check that member {id:x} was removed from this cluster.");
 
     let download = Download::start_with_retries(client, options).await?;
-    Ok(download.contains(format!("{id:x}removed").as_bytes()).await?)
+    download.contains(format!("{id:x}removed").as_bytes()).await
 }
 
 /// Checks that no member is down. If neither the directory nor the peer URLs identify the old
