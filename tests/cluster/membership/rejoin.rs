@@ -418,6 +418,14 @@ fn wal_is_not_moved_without_its_data_directory() {
     let mistyped = member.dir.with_extension("mistyped");
     let output = rejoin_with(&url, &mistyped, &member.peer_url).arg(&wal_flag).run();
     assert!(!output.status.success() && output.stderr.contains("--data-dir"), "{output}");
-    assert!(!mistyped.exists() && !wal_dir.join("set-aside").exists());
     assert_eq!(ctl(&url, "member list"), members);
+
+    let mut move_aside = detcdutl();
+    move_aside.args(["set-aside", "move", &wal_flag, "--data-dir"]).arg(&mistyped);
+    assert!(move_aside.run().stderr.contains("create it"));
+    assert!(!mistyped.exists() && !wal_dir.join("set-aside").exists());
+
+    // An existing directory confirms the path of a data directory that is really lost.
+    std::fs::create_dir(&mistyped).unwrap();
+    assert!(move_aside.run_ok().contains("The WAL is now in"));
 }

@@ -30,6 +30,12 @@ pub(crate) type Locks = Vec<Box<dyn Send + Sync>>;
 /// Moves a stopped member's data and log into `set-aside/`, and prints where they are.
 pub(crate) async fn move_aside(args: &MoveAside) -> Result<(), StorageError> {
     let _locks = args.lock().await?;
+    if args.has_wal_without_member() && !args.data_dir.exists() {
+        let text = "it does not exist, although --wal-dir holds a member's log. If the path is \
+                    correct, create it and repeat this command";
+        let missing = io::Error::new(ErrorKind::NotFound, text);
+        return Err(StorageError::io(&args.data_dir, "opening", missing));
+    }
 
     // Missing data is not an error, because the runbooks run this on every member, even one with a
     // new disk.
