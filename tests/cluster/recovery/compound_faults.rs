@@ -189,7 +189,10 @@ async fn wiped_majority(new_keys: usize, flags: &[&str]) -> Cluster {
         let urls = cluster.endpoints();
         put_keys(&urls[2], "first", OLD_KEYS).await;
         let term = status(&urls[2]).await.unwrap().raft_term;
-        stop(&mut cluster, 2);
+
+        // Defragment takes a checkpoint. A graceful shutdown would too, but may change the term.
+        ctl(&urls[2], "defrag");
+        cluster.kill(2).unwrap();
 
         wipe(&mut cluster, &[0, 1]);
         for member in [0, 1] {
