@@ -179,7 +179,6 @@ fn repeated_flag_is_rejected_if_a_port_is_less_protected() {
         "--trusted-ca-file=c --client-crl-file=a --client-crl-file=b",
         "--trusted-ca-file=c --trusted-ca-file=",
         "--client-cert-auth --client-cert-auth=false",
-        "--listen-client-urls=http://127.0.0.1:1",
     ] {
         assert!(check(flags).stderr.contains("is overridden later"), "{flags}: {}", check(flags));
     }
@@ -187,6 +186,7 @@ fn repeated_flag_is_rejected_if_a_port_is_less_protected() {
         "--trusted-ca-file=other --trusted-ca-file=c --cert-file=other --cert-file=c",
         "--trusted-ca-file=c --client-cert-auth --client-cert-auth",
         "--name=a --name=b --data-dir=a --data-dir=b",
+        "--listen-client-urls=http://127.0.0.1:1",
     ] {
         assert!(!check(flags).stderr.contains("overridden"), "{flags}: {}", check(flags));
     }

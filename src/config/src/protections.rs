@@ -148,6 +148,10 @@ fn is_missing(actual: &Flags, tls: &Tls, flag: &str, mention: &Mention) -> bool 
     let allows_tls12 = has_tls && tls.min < Version::Tls13;
 
     match flag {
+        // A later flag names the listeners explicitly, as kubeadm's `extraArgs` do.
+        _ if mention.reason == Reason::Repeated && mention.spelling.starts_with("--listen-") => {
+            false
+        }
         "listen-client-urls" => lacks_tls(&actual.listen_client_urls, asked),
         "listen-peer-urls" => lacks_tls(peers, asked),
         "listen-metrics-urls" => lacks_tls(&actual.listen_metrics_urls, asked),
