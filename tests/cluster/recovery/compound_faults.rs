@@ -212,7 +212,7 @@ async fn wiped_majority(new_keys: usize, flags: &[&str]) -> Cluster {
 /// Asserts that member 2 of [`wiped_majority`] halts for good, with exactly its own keys.
 fn assert_halts_with_its_data(cluster: &mut Cluster) {
     cluster.wait_exit(2, LONG_TIMEOUT).unwrap().expect("member should halt");
-    wait_for_log_lines(cluster, 2, &["two histories", "empty disks"]);
+    let log = wait_for_log_lines(cluster, 2, &["two histories", "empty disks"]);
 
     cluster.kill(0).unwrap();
     cluster.kill(1).unwrap();
@@ -220,7 +220,7 @@ fn assert_halts_with_its_data(cluster: &mut Cluster) {
 
     let dir = &cluster.members[2].dir;
     let saved = salvage(dir, &["--backup", dir.with_extension("db").to_str().unwrap()]);
-    assert!(saved.contains(&format!("saved    {OLD_KEYS} keys")), "{saved}");
+    assert!(saved.contains(&format!("saved    {OLD_KEYS} keys")), "{saved}\n{log}");
 }
 
 #[tokio::test]

@@ -21,7 +21,7 @@ use crate::consensus::{Event, Replacement};
 use crate::data_files::restore::{LoadBudget, LoadError, Loader, build_state};
 use crate::integrity::compare::Rebuild;
 use crate::integrity::{policy, set_aside_copies};
-use crate::lifecycle::StopReason;
+use crate::lifecycle::{MemberState, StopReason};
 use crate::metrics::hex;
 use crate::settings::KeyMemoryExceeded;
 use crate::transport::peer::Peer;
@@ -156,7 +156,9 @@ pub(crate) async fn rebuild(
     owner: &mut Checkpointer,
     request: Rebuild,
 ) -> Result<(), StorageError> {
-    if !owner.handles.lifecycle.is_quarantined() {
+    // A halted member runs for another election timeout, and must keep its own history.
+    let lifecycle = &owner.handles.lifecycle;
+    if !lifecycle.is_quarantined() || lifecycle.member_state() == MemberState::Stopped {
         return Ok(());
     }
     tracing::info!(
