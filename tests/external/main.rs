@@ -100,6 +100,7 @@ fn single_trials() -> Vec<Trial> {
         trial("http2::nginx", http2::nginx),
         trial("http2::node", http2::node),
         trial("migration::both_ways", operations::migration::run),
+        trial("migration::rejoin_rejects_etcd", operations::migration::rejoin_rejects_etcd),
         trial("monitoring::alerts", operations::monitoring::run),
         trial("screenshots::real", manual::screenshots::real),
         trial("screenshots::live", manual::screenshots::live),

@@ -9,7 +9,7 @@ mod three_members;
 
 use crate::support::{grpc, settings};
 use anyhow::{Context, Result, ensure};
-use harness::{Cluster, Run, scratch_dir, usage};
+use harness::{Cluster, Run, detcdctl, scratch_dir, usage};
 use state::{NO_LEASE, Summary};
 use std::path::Path;
 use std::process::Command;
@@ -28,6 +28,21 @@ pub(crate) fn run() -> Result<()> {
     grpc::block_on(migrate_one_member(&etcd, &etcdctl, &dir))?;
     three_members::run(&etcd, &etcdctl, &dir)?;
     Ok(std::fs::remove_dir_all(&dir)?)
+}
+
+/// A rejoin can't migrate a member, and must leave etcd's membership alone.
+pub(crate) fn rejoin_rejects_etcd() -> Result<()> {
+    let mut cluster = Cluster::start(&settings::tool("DETCD_ETCD")?, 1, &[])?;
+    let spare = cluster.add()?;
+    let url = &cluster.members[0].client_url;
+    let members = detcdctl(url).args(["member", "list"]).run_ok();
+
+    let mut rejoin = detcdctl(url);
+    rejoin.args(["member", "rejoin", "--peer-urls", &cluster.members[spare].peer_url]);
+    let output = rejoin.arg("--data-dir").arg(&cluster.members[spare].dir).run();
+    ensure!(!output.status.success() && output.stderr.contains("runs etcd"), "{output}");
+    ensure!(detcdctl(url).args(["member", "list"]).run_ok() == members, "the members changed");
+    Ok(())
 }
 
 /// Backups are written to `dir`.
