@@ -71,7 +71,7 @@ pub(crate) async fn respond(pages: &Pages, port: Port, request: &Request<()>) ->
         Page::Probe(kind, checks) => {
             // As in etcd, `exclude` has no effect on the path of a single check.
             let is_whole_probe = request.uri().path().strip_prefix('/') == Some(kind);
-            let excluded = query.all("exclude").filter(|_| is_whole_probe).collect();
+            let excluded = if is_whole_probe { query.all("exclude").collect() } else { Vec::new() };
             probe(pages, kind, checks, excluded, &query).await
         }
         Page::Members => get(request, || reply(StatusCode::OK, JSON, members(pages))),
