@@ -4,7 +4,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_proto::Channel;
 use detcd_proto::transport::Wire;
-use detcd_rpc::http::gateway_path;
+use detcd_rpc::http::{DESCRIPTORS, gateway_path};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
@@ -13,7 +13,7 @@ use hyper::body::Frame;
 use hyper::header::HeaderMap;
 use hyper::{Request, Response};
 use prost::Message;
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor};
+use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor};
 use serde_json::Value;
 use std::io::Write;
 use std::sync::{Arc, LazyLock};
@@ -23,14 +23,10 @@ use tonic::{Code, Status};
 /// The prefix of a gRPC message: one byte that says if it is compressed, and four for its length.
 const PREFIX_BYTES: usize = 5;
 
-static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    DescriptorPool::decode(detcd_proto::DESCRIPTORS).expect("descriptors should be valid")
-});
-
 /// Builds the protobuf descriptors. Call it outside of a run, or it consumes the run's random
 /// numbers.
 pub(crate) fn prepare() {
-    LazyLock::force(&POOL);
+    LazyLock::force(&DESCRIPTORS);
 }
 
 /// A channel that sends requests as gateway JSON over `json`. RPCs that the gateway does not
@@ -39,7 +35,7 @@ pub(crate) fn channel(json: Wire, grpc: Wire) -> Channel {
     Channel::Wire(Arc::new(move |request| {
         let (service, name) = request.uri().path()[1..].split_once('/').expect("a gRPC path");
         let Some(path) = gateway_path(service, name) else { return grpc(request) };
-        let service = POOL.get_service_by_name(service).expect("a known service");
+        let service = DESCRIPTORS.get_service_by_name(service).expect("a known service");
         let method = service.methods().find(|method| method.name() == name);
         Box::pin(call(json.clone(), path, method.expect("a known method"), request))
     }))

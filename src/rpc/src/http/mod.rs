@@ -32,6 +32,7 @@ mod threads;
 mod unary;
 mod websocket;
 
+pub use gateway::DESCRIPTORS;
 pub use gateway::paths::gateway_path;
 pub use grpc::{Services, respond};
 pub use host_policy::HostPolicy;

@@ -35,7 +35,7 @@ use messages::{Codec, Responses, Translator, Values};
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -48,6 +48,11 @@ const METADATA_PREFIX: &str = "grpc-metadata-";
 /// field names.
 const JSON_PER_BYTE: usize = 2;
 
+/// The descriptors of all messages and services. They are decoded once, because the simulator
+/// starts thousands of servers in one process.
+pub static DESCRIPTORS: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(pb::DESCRIPTORS).expect("descriptors should be valid"));
+
 /// The RPCs available through the JSON gateway.
 pub(crate) struct Gateway {
     methods: BTreeMap<&'static str, MethodDescriptor>,
@@ -59,11 +64,10 @@ pub(crate) struct Gateway {
 
 impl Gateway {
     pub(crate) fn new(handle: &Handle) -> Gateway {
-        let pool = DescriptorPool::decode(pb::DESCRIPTORS).expect("descriptors should be valid");
         let mut methods = BTreeMap::new();
         for rpc in RPCS {
             let service =
-                pool.get_service_by_name(rpc.service).expect("service should be in proto/");
+                DESCRIPTORS.get_service_by_name(rpc.service).expect("service should be in proto/");
             let method = service.methods().find(|method| method.name() == rpc.name);
             let method = method.expect("method should be defined in proto/");
             for path in rpc.json_paths {
