@@ -2,7 +2,6 @@
 //! can be edited.
 
 use SettingsSource::{File, Flags, Variables};
-use detcd_server::{CheckpointOptions, Limits};
 use detcd_state::lease::CHECKPOINT_INTERVAL;
 use serde::{Deserialize, Serialize};
 use sim_machine::random::SimRng;
@@ -279,18 +278,14 @@ impl HostNames {
 #[serde(default, deny_unknown_fields)]
 pub struct Backups {
     /// The number of records read per step. Other tasks run between steps.
-    pub(crate) chunk_records: usize,
-    pub(crate) piece_bytes: usize,
+    pub chunk_records: usize,
+    pub piece_bytes: usize,
 }
 
 impl Default for Backups {
     /// The production defaults.
     fn default() -> Backups {
-        let production = Limits::default();
-        Backups {
-            chunk_records: production.backup_chunk_records,
-            piece_bytes: production.backup_chunk_bytes,
-        }
+        Backups { chunk_records: 512, piece_bytes: 32 << 10 }
     }
 }
 
@@ -318,24 +313,24 @@ pub struct Checkpoints {
     /// The memory limit for resident values that are also stored on disk.
     pub resident_bytes: u64,
     /// The size of one piece when a checkpoint is sent to another member.
-    pub(crate) piece_bytes: usize,
+    pub piece_bytes: usize,
     /// The speed of the scrub, and the shortest time from the start of one scrub to the next.
-    pub(crate) scrub_bytes_per_second: u64,
-    pub(crate) scrub_interval_ms: u64,
+    pub scrub_bytes_per_second: u64,
+    pub scrub_interval_ms: u64,
 }
 
 impl Default for Checkpoints {
     /// The production defaults.
     fn default() -> Checkpoints {
-        let production = CheckpointOptions::default();
+        let flags = detcd_config::flags::Flags::default();
         Checkpoints {
-            log_bytes: production.log_bytes,
-            keep_entries: production.keep_entries,
-            keep_bytes: production.keep_bytes,
-            resident_bytes: production.resident_bytes,
-            piece_bytes: production.piece_bytes,
-            scrub_bytes_per_second: production.scrub_bytes_per_second,
-            scrub_interval_ms: production.scrub_interval.as_millis() as u64,
+            log_bytes: 64 << 20,
+            keep_entries: flags.snapshot_catchup_entries,
+            keep_bytes: 32 << 20,
+            resident_bytes: flags.resident_bytes,
+            piece_bytes: 512 << 10,
+            scrub_bytes_per_second: flags.scrub_bytes_per_second,
+            scrub_interval_ms: 60_000,
         }
     }
 }
@@ -363,7 +358,7 @@ fn default_lease_checkpoints() -> u64 {
 }
 
 fn default_pending_max() -> usize {
-    Limits::default().max_pending_requests
+    20_000
 }
 
 impl Options {
@@ -421,7 +416,8 @@ impl Options {
         };
     }
 
-    /// Production defaults, with typical disks and network.
+    /// Production defaults, with typical disks and network. A test in `sim/settings` compares them
+    /// with the server's.
     pub fn production(members: usize) -> Options {
         Options {
             members,
@@ -437,8 +433,8 @@ impl Options {
             cold_reads_per_mille: 0,
             disks: Disks::default(),
             watch_queue: 1_024,
-            catch_up_changes: Limits::default().catch_up_changes,
-            apply_step_keys: Limits::default().apply_step_keys,
+            catch_up_changes: 250,
+            apply_step_keys: 4_096,
             record_ns: 0,
             old_members: 0,
             pending_max: default_pending_max(),

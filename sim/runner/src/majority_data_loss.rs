@@ -29,7 +29,8 @@ use sim_machine::secrets::SimSecrets;
 use sim_machine::timer::{sleep, timeout};
 use sim_plan::Plan;
 use sim_plan::options::Options;
-use sim_plan::settings::{self, Start};
+use sim_plan::settings;
+use sim_settings::Start;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -198,7 +199,7 @@ impl World {
             token: settings::TOKEN,
             ..Start::default()
         };
-        let flags = settings::flags(&self.options, &start);
+        let flags = sim_settings::flags(&self.options, &start);
         let mut machine = Machine::new(member, &self.options, env, self.event_log.clone());
         machine.outputs[0] = host.log.clone();
 

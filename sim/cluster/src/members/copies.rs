@@ -8,7 +8,7 @@ use detcd_env::{Env, MemDisk};
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
 use sim_machine::disk::SimDisk;
-use sim_plan::settings::{self, Start};
+use sim_settings::Start;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
@@ -70,7 +70,7 @@ pub async fn run(cluster: &Cluster, member: usize, disk: &SimDisk, kind: CopyKin
     let _running = RunningCopy(node.id());
     let (exited, exit) = oneshot::channel();
     spawn_on(&node, move || async move {
-        let _canceled = exited.send(machine.run(settings::flags(&options, &start)).await);
+        let _canceled = exited.send(machine.run(sim_settings::flags(&options, &start)).await);
     });
 
     let (_code, message) = exit.await.expect("the copy should report its exit");

@@ -24,7 +24,8 @@ use madsim::runtime::NodeHandle;
 use madsim::task::NodeId;
 use sim_machine::secrets::SimSecrets;
 use sim_plan::options::Options;
-use sim_plan::settings::{self, CONFIG_FILE, CommandLine, Flags};
+use sim_plan::settings::Flags;
+use sim_settings::{CONFIG_FILE, CommandLine};
 use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
@@ -187,7 +188,7 @@ impl Host for Machine {
             let set = StatefulSet::new(&server.name, &server.peer_urls(), api)?;
             server.statefulset = Some(set);
         }
-        Ok(settings::adjust_config(&self.options, self.is_old, server))
+        Ok(sim_settings::adjust_config(&self.options, self.is_old, server))
     }
 
     fn start_failed(&self, error: &StartError) {

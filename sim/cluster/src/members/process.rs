@@ -25,8 +25,8 @@ use sim_machine::secrets::SimSecrets;
 use sim_machine::time::{MILLISECOND, Nanos};
 use sim_plan::Plan;
 use sim_plan::options::Options;
-use sim_plan::settings;
-use sim_plan::settings::{Start, TOKEN};
+use sim_plan::settings::TOKEN;
+use sim_settings::Start;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
@@ -316,7 +316,7 @@ impl Slot {
         self.event_log.started(self.member, version);
         self.event_log.lock().members[self.member].window.configure(options);
 
-        let (code, last_line) = machine.run(settings::flags(options, &self.start(boot))).await;
+        let (code, last_line) = machine.run(sim_settings::flags(options, &self.start(boot))).await;
         self.state().has_exited = true;
         self.report_exit(boot, code, &last_line);
     }

@@ -5,7 +5,7 @@ use crate::members::cluster::Cluster;
 use detcd_server::Load;
 use sim_check::causes::Timing;
 use sim_check::guarantee::Guarantee;
-use sim_check::invariants::bounds::{Limits, Sample};
+use sim_check::invariants::bounds::{Gauges, Limits, Sample};
 use sim_plan::Plan;
 use sim_plan::fault::Fault;
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub async fn watch(cluster: Cluster) {
         let limits = limits(&cluster);
         for member in 0..cluster.slot_count() {
             let Some(sample) = sample(&cluster, member) else { continue };
-            record_reached_limits(&cluster, &sample);
+            record_reached_limits(&cluster, member);
             if let Err(violation) = limits.check_busy(&sample) {
                 cluster.event_log().record_violation(violation);
                 return;
@@ -84,8 +84,9 @@ pub async fn settle(cluster: &Cluster, healed: &[usize]) {
 }
 
 /// Records a coverage point for each queue that is full. This shows which limits the plans test.
-fn record_reached_limits(cluster: &Cluster, Sample { member, load, .. }: &Sample) {
-    let Some(server) = cluster.server(*member) else { return };
+fn record_reached_limits(cluster: &Cluster, member: usize) {
+    let Some(server) = cluster.server(member) else { return };
+    let load = server.internals.load();
     let limits = &server.settings.limits;
     for (point, is_reached) in [
         // Clients may fill only half of the table. Further writes wait for a permit.
@@ -108,10 +109,10 @@ fn record_reached_limits(cluster: &Cluster, Sample { member, load, .. }: &Sample
 /// The current load of a member; `None` if it is down.
 fn sample(cluster: &Cluster, member: usize) -> Option<Sample> {
     let server = cluster.server(member)?;
-    let load = server.internals.load();
+    let queues = gauges(&server.internals.load());
     let charged_bytes = server.admission.held_bytes();
     let at = cluster.event_log().now();
-    Some(Sample { at, member, load, charged_bytes, tasks: cluster.tasks(member) })
+    Some(Sample { at, member, queues, charged_bytes, tasks: cluster.tasks(member) })
 }
 
 fn request_timeout(plan: &Plan) -> Duration {
@@ -211,5 +212,40 @@ fn limits(cluster: &Cluster) -> Limits {
     let tcp_tasks = if options.wire.is_some() { TCP_TASKS_PER_PEER } else { 0 };
     let idle_tasks = TASKS_IDLE + (TASKS_PER_PEER + tcp_tasks) * plan.slots();
     let greedy = if options.has_low_memory_limit() { GREEDY_CALLS_MAX } else { 0 };
-    Limits { busy, busy_tasks: idle_tasks + 3 * requests + 4 * streams + greedy, idle, idle_tasks }
+    let busy_tasks = idle_tasks + 3 * requests + 4 * streams + greedy;
+    Limits { busy: gauges(&busy), busy_tasks, idle: gauges(&idle), idle_tasks }
+}
+
+/// All gauges with their names. The pattern names every field, so a new field can't be forgotten.
+fn gauges(load: &Load) -> Gauges {
+    let Load {
+        pending_requests,
+        pending_bytes,
+        inbox,
+        pending_reads,
+        keep_alives,
+        abandoned,
+        apply_lag,
+        watch_streams,
+        watchers,
+        watch_items,
+        log_entries,
+        sent,
+        backups,
+    } = *load;
+    vec![
+        ("pending requests", pending_requests as u64),
+        ("bytes of pending requests", pending_bytes as u64),
+        ("events in the inbox", inbox as u64),
+        ("waiting reads", pending_reads as u64),
+        ("waiting keep-alives", keep_alives as u64),
+        ("abandoned queue slots", abandoned as u64),
+        ("committed but unapplied entries", apply_lag),
+        ("watch streams", watch_streams as u64),
+        ("watchers", watchers as u64),
+        ("revisions waiting in watch streams", watch_items as u64),
+        ("in-memory log entries", log_entries),
+        ("checkpoints being sent", sent as u64),
+        ("backups", backups as u64),
+    ]
 }

@@ -14,8 +14,7 @@ use sim_cluster::network::sockets;
 use sim_machine::clock::SimClock;
 use sim_machine::time::SECOND;
 use sim_plan::fault::Fault;
-use sim_plan::settings;
-use sim_plan::settings::Start;
+use sim_settings::Start;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -157,7 +156,7 @@ impl Impostor {
         });
 
         let node = Handle::current().create_node().ip(peer_address(number).ip()).build();
-        spawn_on(&node, move || machine.run(settings::flags(&plan.options, &start)));
+        spawn_on(&node, move || machine.run(sim_settings::flags(&plan.options, &start)));
         Impostor(node.id())
     }
 }

@@ -22,7 +22,8 @@ use sim_machine::directories::DATA_DIR;
 use sim_machine::random::SimRng;
 use sim_machine::timer;
 use sim_plan::options::Options;
-use sim_plan::settings::{self, Start};
+use sim_plan::settings;
+use sim_settings::Start;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -221,7 +222,7 @@ impl Host {
             let options =
                 Options { wal_segment_bytes: 1 << 16, ..Options::production(MEMBERS.len()) };
             let machine = Machine::new(member, &options, unobserved(clock, disk, seed), event_log);
-            machine.run(settings::flags(&options, &config)).await;
+            machine.run(sim_settings::flags(&options, &config)).await;
             has_exited.store(true, Ordering::Relaxed);
         });
     }

@@ -22,7 +22,8 @@ use sim_machine::time::{Nanos, SECOND};
 use sim_machine::timer::sleep;
 use sim_plan::Plan;
 use sim_plan::options::Options;
-use sim_plan::settings::{self, Start};
+use sim_plan::settings;
+use sim_settings::Start;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -271,7 +272,7 @@ impl StatefulSet {
             token: settings::TOKEN,
             ..Start::default()
         };
-        let mut flags = settings::flags(&self.options, &start);
+        let mut flags = sim_settings::flags(&self.options, &start);
         flags.remove("max-learners");
 
         let machine = self.machine(pod);

@@ -59,7 +59,7 @@ impl Process {
         disk: &SimDisk,
         recorder: Arc<dyn Recorder>,
     ) -> Result<Process, NotServing> {
-        let mut config = settings::adjust_config(
+        let mut config = sim_settings::adjust_config(
             &plan.options,
             /* is_old */ false,
             ServerConfig::default(),

@@ -1,11 +1,13 @@
 //! Tests that plans vary every flag, limit and size, and that the daemon accepts the values.
 
 use super::*;
-use crate::plan::Plan;
 use detcd_config::flags::Status;
 use detcd_config::settings::{self, Config};
 use serde::Deserialize;
-use std::collections::BTreeSet;
+use sim_plan::Plan;
+use sim_plan::options::Checkpoints;
+use sim_plan::settings::{REQUEST_TIMEOUT_BASE_MS, THROTTLES, TOKEN};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 const PLANS: u64 = 400;
@@ -20,7 +22,7 @@ const FOLDERS: &[&str] = &[
     "net/src/http2",
 ];
 
-/// The contents of `sim/plan/fixed.toml`.
+/// The contents of `sim/settings/fixed.toml`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Fixed {
@@ -38,7 +40,7 @@ struct Group {
 
 /// Asserts that the listed names of one kind are exactly the fixed ones.
 fn assert_listed(fixed: BTreeSet<String>, kind: fn(Group) -> Vec<String>) {
-    let list: Fixed = toml::from_str(include_str!("../../fixed.toml")).unwrap();
+    let list: Fixed = toml::from_str(include_str!("../fixed.toml")).unwrap();
     assert!(list.group.iter().all(|group| !group.reason.is_empty()), "a group has no reason");
     let mut listed = BTreeSet::new();
     for name in list.group.into_iter().flat_map(kind) {
@@ -48,7 +50,7 @@ fn assert_listed(fixed: BTreeSet<String>, kind: fn(Group) -> Vec<String>) {
     let stale: Vec<_> = listed.difference(&fixed).collect();
     assert!(
         missing.is_empty() && stale.is_empty(),
-        "No plan varies {missing:#?}: generate them, or give a reason in sim/plan/fixed.toml.\n\
+        "No plan varies {missing:#?}: generate them, or give a reason in sim/settings/fixed.toml.\n\
          These vary or are gone, so remove them there: {stale:#?}"
     );
 }
@@ -160,6 +162,35 @@ fn every_field_varies_or_is_listed() {
     );
     let is_fixed = |name: &&String| all.iter().all(|one| one.get(*name) == all[0].get(*name));
     assert_listed(all[0].keys().filter(is_fixed).cloned().collect(), |group| group.fields);
+}
+
+#[test]
+fn plans_have_the_defaults_of_the_server() {
+    let Options { checkpoints, backups, .. } = Options::default();
+    let Checkpoints { log_bytes, keep_entries, keep_bytes, resident_bytes, .. } = checkpoints;
+    let server = CheckpointOptions::default();
+    assert_eq!(
+        [log_bytes, keep_entries, keep_bytes, resident_bytes],
+        [server.log_bytes, server.keep_entries, server.keep_bytes, server.resident_bytes]
+    );
+    assert_eq!(checkpoints.piece_bytes, server.piece_bytes);
+    assert_eq!(checkpoints.scrub_bytes_per_second, server.scrub_bytes_per_second);
+    assert_eq!(Duration::from_millis(checkpoints.scrub_interval_ms), server.scrub_interval);
+
+    let Options { watch_queue, catch_up_changes, apply_step_keys, pending_max, .. } =
+        Options::default();
+    let server = Limits::default();
+    assert_eq!([watch_queue, pending_max], [server.watch_queue_items, server.max_pending_requests]);
+    assert_eq!(catch_up_changes, server.catch_up_changes);
+    assert_eq!(apply_step_keys, server.apply_step_keys);
+    assert_eq!(backups.chunk_records, server.backup_chunk_records);
+    assert_eq!(backups.piece_bytes, server.backup_chunk_bytes);
+
+    let [plan, server] = [REQUEST_TIMEOUT_BASE_MS, detcd_server::REQUEST_TIMEOUT_BASE_MS];
+    assert_eq!(
+        (plan.name, plan.production, plan.min),
+        (server.name, server.production, server.min)
+    );
 }
 
 /// Adds the non-test code of each file under `path`, keyed by names like `raft/leader`.
