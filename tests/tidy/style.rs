@@ -143,6 +143,7 @@ const MADSIM_BUDGET: &[(&str, usize)] = &[
     ("src/proto/src/lib.rs", 1),
     ("sim/cli/src/run.rs", 2),
     ("sim/cluster/src/lib.rs", 1),
+    ("sim/faults/src/lib.rs", 1),
     ("sim/runner/src/lib.rs", 1),
     ("sim/scenario/src/lib.rs", 1),
     ("tests/scenarios/src/lib.rs", 1),

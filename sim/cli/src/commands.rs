@@ -3,10 +3,9 @@
 use crate::incident::{self, INCIDENTS, Incident};
 use crate::instrumented::mutants;
 use crate::sweep::{Modes, Plans, Report, Sweep, VERSION, describe, verdict};
-use crate::trace_options::TraceOptions;
 use crate::what_if::{self, Change};
 use crate::{
-    files, histories, known_outages, recorded, run, scenario, score, summary, test_seeds, threads,
+    histories, known_outages, recorded, run, scenario, score, summary, test_seeds, threads,
     trace_checks,
 };
 use anyhow::{Context, Result, bail, ensure};
@@ -17,6 +16,9 @@ use sim_fuzzers::raft;
 use sim_machine::random::SimRng;
 use sim_plan::Plan;
 use sim_plan::options::Size;
+use sim_report::files;
+use sim_report::isolation::isolated;
+use sim_report::trace_options::TraceOptions;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -79,7 +81,7 @@ enum Command {
     /// Run the `cargo test` suite: trace hashes, incidents, both fuzzers and 2,000 seeds
     Test(SweepArgs),
     /// Run the scripted tests in tests/scenarios
-    Scenario(scenario::Args),
+    Scenario(sim_report::scenario::Args),
     /// List the incidents that can be replayed
     Incidents,
     /// Replay a run and write its HTML timeline, or compare settings across seeds
@@ -527,7 +529,7 @@ fn run_fixed_tests(plans: Plans, jobs: usize) -> Result<()> {
 /// Runs the aging test, and returns its measurements.
 fn check_aging(seed: u64) -> Result<String> {
     println!("aging a store with seed {seed}");
-    Ok(run::isolated(seed, move || run::runner::check_aging(seed))?)
+    Ok(isolated(seed, move || run::runner::check_aging(seed))?)
 }
 
 /// Runs a plan twice, and checks that both traces are the same.

@@ -2,8 +2,8 @@
 //! (`tests/external/porcupine`): what the clients saw in a run, and a falsified copy of it. Each
 //! file contains our own verdict.
 
+use crate::run;
 use crate::sweep::Plans;
-use crate::{files, run};
 use anyhow::anyhow;
 use detcd_env::OutputKind;
 use detcd_proto::etcdserverpb::compare::TargetUnion;
@@ -17,6 +17,7 @@ use sim_check::history::calls::{Request, Response};
 use sim_check::history::rejections::has_no_effect;
 use sim_check::history::{Call, History};
 use sim_machine::random::SimRng;
+use sim_report::files;
 use std::path::Path;
 
 const HISTORY_FILE: OutputKind = OutputKind {

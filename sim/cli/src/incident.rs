@@ -1,21 +1,22 @@
 //! Incidents are plan files with a description in their leading comment. Sweep failures are saved
 //! in this format.
 
-use crate::files::{self, FileError};
 use crate::shrink::{Shrunk, shrink};
 use crate::threads::WorkQueue;
-use crate::trace_options::TraceOptions;
 use crate::{recorded, run, threads};
 use anyhow::{Context, Result, bail};
 use detcd_env::escape::printable;
 use detcd_timeline::record::CallOutcome;
-use detcd_timeline::{PAGE_FILE, Timeline, build_timeline, page, render_text};
+use detcd_timeline::{build_timeline, render_text};
 use sim_check::coverage;
 use sim_check::guarantee::Violation;
 use sim_check::outcome::Outcome;
 use sim_machine::time::MILLISECOND;
 use sim_plan::InvalidPlan;
 use sim_plan::{Plan, spelling};
+use sim_report::files::{self, FileError};
+use sim_report::page::{self, PAGES};
+use sim_report::trace_options::TraceOptions;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -50,9 +51,6 @@ const BUILT_IN: &[(&str, &str)] = embed![
     "stalls-and-cut-links",
     "stalls-in-turn",
 ];
-
-/// The directory for timeline pages, unless `--page` names a file.
-pub(crate) const PAGES: &str = "target/timelines";
 
 /// Output directory for failing plans.
 pub(crate) const FAILURES: &str = "target/failures";
@@ -180,15 +178,12 @@ impl Incident {
             record.facts.push(("seed".into(), self.plan.seed.to_string()));
             record.facts.push(("story".into(), description.body.clone()));
         }
-        let mut timeline = build_timeline(&record);
-        options.annotate(&mut timeline, outcome);
 
         let path = match page {
             Some(page) => PathBuf::from(page),
             None => Path::new(PAGES).join(options.page_file(&self.name)),
         };
-        write_page(&timeline, &path)?;
-        Ok((render_text(&timeline), path))
+        Ok((render_text(&page::write(&record, outcome, options, &path)?), path))
     }
 }
 
@@ -387,11 +382,6 @@ pub(crate) fn save_failure(plan: &Plan, violation: &Violation) -> Result<String>
         options.members,
         path.display(),
     ))
-}
-
-/// Writes a timeline as an HTML page.
-pub(crate) fn write_page(timeline: &Timeline, path: &Path) -> Result<(), FileError> {
-    files::write_output(PAGE_FILE, path, &page(timeline))
 }
 
 /// Rejects a plan whose `required_coverage` names a coverage point that does not exist.

@@ -5,14 +5,13 @@
 //! does what.
 
 mod commands;
-mod files;
 mod histories;
 mod incident;
 mod instrumented;
 mod known_outages;
 mod recorded;
 mod run;
-pub mod scenario;
+mod scenario;
 mod score;
 mod shrink;
 mod summary;
@@ -20,7 +19,6 @@ mod sweep;
 mod test_seeds;
 mod threads;
 mod trace_checks;
-mod trace_options;
 mod what_if;
 
 /// Runs `cargo sim` with the arguments of this process.

@@ -5,6 +5,7 @@ use crate::{run, threads};
 use anyhow::{Context, Result, ensure};
 use sim_check::diagnosis::{Assessment, assess};
 use sim_plan::outage::{Outage, TrueCause};
+use sim_report::isolation::isolated;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -47,7 +48,7 @@ pub(crate) fn run(seeds: Range<u64>) -> Result<()> {
 fn run_seed(seed: u64) -> Result<[Assessment; 2]> {
     let outage = Outage::generate(seed);
     let faults = outage.faults.clone();
-    let verdicts = run::isolated(seed, move || assess(&outage, &run::runner::examine(&outage)));
+    let verdicts = isolated(seed, move || assess(&outage, &run::runner::examine(&outage)));
     let verdicts = verdicts.with_context(|| format!("seed {seed}"))?;
 
     for (moment, verdict) in MOMENTS.iter().zip(&verdicts) {

@@ -1,18 +1,10 @@
 //! Selects the seeds for `cargo test`, with overrides from madsim's environment variables.
 
 use crate::sweep::{Plans, Sweep};
-use std::ops::RangeInclusive;
+use sim_report::seeds::{InvalidVariable, number, requested};
 
 /// The number of seeds that `cargo test` runs, from 0 on.
 const DEFAULT_COUNT: u64 = 2_000;
-
-/// A madsim environment variable has an invalid value.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{name} must be a number from {} to {}", allowed.start(), allowed.end())]
-pub(crate) struct InvalidVariable {
-    name: &'static str,
-    allowed: RangeInclusive<u64>,
-}
 
 /// The sweep of `cargo test`. `variable` looks up the environment, and `jobs` is `--jobs`.
 ///
@@ -43,32 +35,6 @@ pub(crate) fn are_selected(variable: &dyn Fn(&str) -> Option<String>) -> bool {
 /// Whether a sweep has all default seeds. Only those are known to reach every coverage point.
 pub(crate) fn must_reach_coverage(sweep: &Sweep) -> bool {
     sweep.first == 0 && sweep.seeds.is_some_and(|count| count >= DEFAULT_COUNT)
-}
-
-/// The first seed and the number of seeds, as far as the environment sets them.
-pub(crate) fn requested(
-    variable: &dyn Fn(&str) -> Option<String>,
-) -> Result<(Option<u64>, Option<u64>), InvalidVariable> {
-    let first = number(variable, "MADSIM_TEST_SEED", 0..=1 << 62)?;
-    let count = number(variable, "MADSIM_TEST_NUM", 1..=1 << 40)?;
-    Ok((first, count))
-}
-
-/// The value of a variable; `None` if it is not set, or empty.
-fn number(
-    variable: &dyn Fn(&str) -> Option<String>,
-    name: &'static str,
-    allowed: RangeInclusive<u64>,
-) -> Result<Option<u64>, InvalidVariable> {
-    let text = variable(name).unwrap_or_default();
-    if text.is_empty() {
-        return Ok(None);
-    }
-
-    match text.parse() {
-        Ok(number) if allowed.contains(&number) => Ok(Some(number)),
-        _ => Err(InvalidVariable { name, allowed }),
-    }
 }
 
 #[cfg(test)]

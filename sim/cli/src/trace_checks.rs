@@ -1,9 +1,10 @@
 //! Tests of traces that need the simulated runtime, and therefore run in `cargo sim test`.
 
-use crate::{run, trace_options};
+use crate::run;
 use anyhow::{Result, ensure};
 use sim_plan::Plan;
 use sim_plan::fault::{Action, Fault, Target};
+use sim_report::trace_options;
 
 /// Checks that appending a fault to a plan leaves the trace unchanged until that fault.
 pub(crate) fn check_appended_fault() -> Result<()> {

@@ -4,7 +4,7 @@
 
 use crate::incident::{self, FAILURES, Incident};
 use crate::threads::WorkQueue;
-use crate::{files, run, threads};
+use crate::{run, threads};
 use anyhow::{Context, Result, bail};
 use detcd_timeline::record::{CallOutcome, Record};
 use detcd_timeline::{Micros, build_timeline, format_duration};
@@ -13,6 +13,7 @@ use sim_plan::Plan;
 use sim_plan::clients::PROBE_MS;
 use sim_plan::fault::Fault;
 use sim_plan::options::{Mode, Options};
+use sim_report::files;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::str::FromStr;

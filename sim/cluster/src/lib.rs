@@ -21,9 +21,3 @@ pub mod network;
 pub mod owned;
 pub mod probes;
 pub mod runtime;
-
-// Runs make many small allocations, at which mimalloc is fast. The choice of the allocator can't
-// change a run, because no address is ever hashed or compared. It is declared in this crate because
-// its entry points are compiled here, and the crates above are not optimized.
-#[global_allocator]
-static ALLOCATOR: sim_machine::heap::CountingAllocator = sim_machine::heap::CountingAllocator;

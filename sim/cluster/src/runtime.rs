@@ -5,6 +5,7 @@ use crate::network::gateway;
 use detcd_env::Threshold;
 use madsim::Config;
 use madsim::runtime::Runtime;
+use sim_check::outcome::Outcome;
 use sim_plan::Plan;
 use sim_plan::options::Thresholds;
 use sim_plan::settings;
@@ -13,6 +14,21 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Once;
 use std::time::Duration;
+
+/// A run that takes this much more simulated time than its plan is stuck.
+const OVERRUN_MAX: Duration = Duration::from_secs(600);
+
+/// Runs `simulation` in a new runtime, with the plan's thresholds.
+pub fn run(plan: &Plan, simulation: impl Future<Output = Outcome>) -> Outcome {
+    let thresholds = lower_thresholds(plan.options.thresholds);
+    let limit = Duration::from_millis(plan.duration_ms) + OVERRUN_MAX;
+    let mut outcome = runtime(plan, limit).block_on(simulation);
+
+    // List the lowered thresholds after the trace. They are known only once servers have read them.
+    let lowered = thresholds.take().into_iter();
+    outcome.trace.extend(lowered.map(|(name, value)| format!("threshold {name} = {value}\n")));
+    outcome
+}
 
 /// The simulated runtime for a plan. It panics once `limit` of simulated time has passed.
 pub fn runtime(plan: &Plan, limit: Duration) -> Runtime {

@@ -9,17 +9,32 @@
 #![cfg(madsim)]
 
 mod archive;
-mod faults;
-mod heal;
 mod lagging;
-mod majority_data_loss;
 mod outage;
 mod phases;
-mod post_heal;
-pub mod script;
-mod statefulset;
+mod scripts;
 mod store;
+mod worlds;
 
 pub use outage::examine;
-pub use phases::run;
 pub use store::aging::check_aging;
+
+use futures::FutureExt;
+use sim_check::outcome::Outcome;
+use sim_cluster::runtime;
+use sim_plan::Plan;
+use worlds::{majority_data_loss, statefulset};
+
+/// Executes a plan in a new runtime. With `keep_trace`, the outcome has the lines of the trace, and
+/// not only their hash.
+pub fn run(plan: &Plan, keep_trace: bool) -> Outcome {
+    if plan.fuzzes_store {
+        runtime::run(plan, store::simulate(plan.clone(), keep_trace))
+    } else if plan.statefulset {
+        runtime::run(plan, statefulset::simulate(plan.clone(), keep_trace))
+    } else if plan.majority_data_loss {
+        runtime::run(plan, majority_data_loss::simulate(plan.clone(), keep_trace))
+    } else {
+        sim_scenario::internals::run(plan, keep_trace, &|it| phases::run(it).boxed_local())
+    }
+}

@@ -1,6 +1,5 @@
 //! Executes an `Outage`, and fetches the recordings over the client ports as `detcdctl` does.
 
-use crate::faults::tasks;
 use detcd_proto::etcdserverpb::StatusResponse;
 use detcd_timeline::diagnosis::diagnose;
 use detcd_timeline::fetch::{Depth, FetchError, Network, fetch};
@@ -16,6 +15,7 @@ use sim_cluster::members::cluster::{self, Cluster, EPOCH};
 use sim_cluster::network::addresses::client_url;
 use sim_cluster::network::http;
 use sim_cluster::{clients, runtime};
+use sim_faults::tasks;
 use sim_machine::time::MILLISECOND;
 use sim_machine::timer;
 use sim_plan::outage::Outage;

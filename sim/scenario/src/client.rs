@@ -2,6 +2,7 @@
 
 use crate::cluster::{Cluster, Member};
 use crate::machine::{DEFAULT_MACHINE, Machine};
+use crate::script;
 use crate::time::{DEFAULT_TIMEOUT, timeout};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb as pb;
@@ -12,7 +13,6 @@ use sim_check::history::calls::{Request, Response, Rpc};
 use sim_cluster::caller::{Caller, Login, Metadata};
 use sim_cluster::network::addresses::client_address;
 use sim_cluster::network::http;
-use sim_runner::script;
 use std::rc::Rc;
 use std::time::Duration;
 use tonic::{Code, Status};

@@ -1,14 +1,14 @@
 //! The handle through which a script observes the cluster and runs concurrent tasks.
 
-use crate::machine::{DEFAULT_MACHINE, Machine};
+use crate::machine::Machine;
 use crate::time::{DEFAULT_TIMEOUT, expect_within, millis, poll, sleep, timeout, until};
 use futures::FutureExt;
 use futures::future::{AbortHandle, abortable};
 use sim_check::guarantee::Guarantee;
 use sim_cluster::members::cluster::Cluster as SimCluster;
+use sim_faults::scripted::Faults;
 use sim_machine::random::SimRng;
 use sim_plan::fault::trigger::TriggerEvent;
-use sim_runner::script::Faults;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -45,18 +45,14 @@ struct Spawned {
 
 impl Cluster {
     pub(crate) fn new(sim: SimCluster) -> Cluster {
-        let cluster = Cluster {
+        Cluster {
             faults: Rc::new(Faults::new(sim.clone())),
             machines: Rc::default(),
             tasks: Rc::default(),
             spawned: Rc::default(),
             rng_count: Rc::default(),
             sim,
-        };
-
-        // Created before the background load, so that it is `c0` in every trace.
-        cluster.machine(DEFAULT_MACHINE);
-        cluster
+        }
     }
 
     /// The current members, including learners and members that are down.
@@ -228,7 +224,7 @@ impl Cluster {
         if let Ok(output) = AssertUnwindSafe(future).catch_unwind().await {
             return output;
         }
-        self.sim.event_log().fail(Guarantee::Assertion, detcd_sim::scenario::take_panic());
+        self.sim.event_log().fail(Guarantee::Assertion, sim_report::isolation::take_panic());
         std::future::pending().await
     }
 

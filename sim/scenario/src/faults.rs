@@ -4,9 +4,9 @@ use crate::client::Client;
 use crate::cluster::{Cluster, Member};
 use crate::time::poll;
 use sim_cluster::members::waiting::agreed_leader;
+use sim_faults::scripted::Faults;
 use sim_plan::fault::describe::names;
 use sim_plan::fault::{Direction, Fault, Shape, Target};
-use sim_runner::script::Faults;
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -25,11 +25,16 @@ mod kv;
 mod lease;
 mod machine;
 mod membership;
+mod post_heal;
 mod processes;
 mod real_client;
+mod rollback;
+mod run;
 mod scenario;
+mod script;
 mod snapshot;
 mod time;
+mod verdict;
 mod watch;
 
 pub use auth::Permission;
@@ -57,6 +62,15 @@ pub mod plan {
     pub use sim_plan::Plan;
     pub use sim_plan::clients::{Weights, Workload};
     pub use sim_plan::options::Options;
+}
+
+/// What `sim/runner` needs beyond the public API, to run a plan as a script.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::post_heal::{run as run_check, run_labeled};
+    pub use crate::rollback::check as check_rollback;
+    pub use crate::run::{Script, run};
+    pub use crate::script::check_history;
 }
 
 /// The protobuf messages of the etcd API, for [`Client::call`].

@@ -1,17 +1,14 @@
 //! The builder that configures a cluster and runs a script on it.
 
 use crate::cluster::{Cluster, Member};
+use crate::machine::DEFAULT_MACHINE;
+use crate::run::{Script, run};
+use crate::script;
 use crate::time::timeout;
 use futures::FutureExt;
-use futures::future::LocalBoxFuture;
-use sim_cluster::members::cluster::Cluster as SimCluster;
 use sim_plan::Plan;
 use sim_plan::options::Options;
 use sim_plan::script::DURATION_MAX;
-use sim_runner::script;
-
-/// The script of a scenario, with its type erased so that the harness is compiled only once.
-type Body<'a> = dyn Fn(Cluster) -> LocalBoxFuture<'a, ()> + Sync + 'a;
 
 /// The configuration of a scenario. The default is three members and no background load.
 ///
@@ -101,7 +98,7 @@ impl Scenario {
     }
 
     #[track_caller]
-    fn run_body(mut self, body: &Body<'_>) {
+    fn run_body(mut self, body: &Script<'_>) {
         let member_options = self.member_options();
         for options in &member_options {
             self.plan.options.relax_for(options);
@@ -110,9 +107,8 @@ impl Scenario {
             panic!("invalid scenario: {error}");
         }
 
-        let result = detcd_sim::scenario::run_test(&self.plan, &|plan, keep_trace| {
-            let script = |sim| execute(sim, &member_options, body).boxed_local();
-            script::run(plan, keep_trace, &script, detcd_sim::scenario::take_panic)
+        let result = sim_report::scenario::run_test(&self.plan, &|plan, keep_trace| {
+            run(plan, keep_trace, &|cluster| execute(cluster, &member_options, body).boxed_local())
         });
         if let Err(failure) = result {
             panic!("{failure:#}");
@@ -134,26 +130,27 @@ impl Scenario {
 }
 
 /// Runs the script once, between startup and the final recovery.
-async fn execute(sim: SimCluster, member_options: &[Options], body: &Body<'_>) {
+async fn execute(cluster: Cluster, member_options: &[Options], body: &Script<'_>) {
+    let sim = &cluster.sim;
+    sim.event_log().lock().is_scripted = true;
+
     // No member runs before the first `await`.
     for (member, options) in member_options.iter().enumerate() {
         sim.set_options(member, options.clone());
     }
 
-    let cluster = Cluster::new(sim.clone());
-    let run = async {
-        cluster.heal().await;
-        script::start_load(&sim);
-        sim.event_log().line(format_args!("script starts"));
+    // Created before the background load, so that it is `c0` in every trace.
+    cluster.machine(DEFAULT_MACHINE);
+    cluster.heal().await;
+    script::start_load(sim);
+    sim.event_log().line(format_args!("script starts"));
 
-        let finished = timeout(DURATION_MAX, body(cluster.clone())).await;
-        assert!(finished.is_some(), "the script is still running after {DURATION_MAX:?}");
+    let finished = timeout(DURATION_MAX, body(cluster.clone())).await;
+    assert!(finished.is_some(), "the script is still running after {DURATION_MAX:?}");
 
-        cluster.join_tasks().await;
-        sim.event_log().line(format_args!("script ends"));
-        cluster.disconnect().await;
-        cluster.end_faults().await;
-        script::finish(&sim).await;
-    };
-    cluster.report_panic(run).await;
+    cluster.join_tasks().await;
+    sim.event_log().line(format_args!("script ends"));
+    cluster.disconnect().await;
+    cluster.end_faults().await;
+    script::finish(sim).await;
 }

@@ -2,6 +2,7 @@
 
 use crate::client::{Client, Error};
 use crate::cluster::{Cluster, Member};
+use crate::script;
 use detcd_env::MemDisk;
 use detcd_storage::{BackupFile, RestoreOptions};
 use sim_check::causes::Cause;
@@ -14,7 +15,6 @@ use sim_machine::directories::DATA_DIR;
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskFaults;
 use sim_plan::settings::TOKEN;
-use sim_runner::script;
 use std::path::Path;
 use std::sync::Arc;
 

@@ -57,7 +57,7 @@ impl Case {
         }
     }
 
-    /// Runs the case on this thread, which must have been started by [`run::isolated`].
+    /// Runs the case on this thread, which must have been started by `isolated`.
     pub(super) fn run(&self) -> CaseResult {
         let outcome = match self {
             Case::Plan(plan) => run::simulate(plan, false),

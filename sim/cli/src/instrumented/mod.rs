@@ -9,9 +9,10 @@ mod cpu_time;
 pub(crate) mod mutants;
 mod probe;
 
-use crate::{run, threads};
+use crate::threads;
 use anyhow::{Result, bail};
 use case::{Case, CaseResult};
+use sim_report::isolation::isolated;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::mpsc::channel;
@@ -62,7 +63,7 @@ fn run_probed(case: &Case) -> Probed {
     let job = case.clone();
     std::thread::Builder::new()
         .spawn(move || {
-            let result = run::isolated(job.seed(), move || run_on_this_thread(&job));
+            let result = isolated(job.seed(), move || run_on_this_thread(&job));
             sender.send(result).ok()
         })
         .expect("failed to spawn a thread");

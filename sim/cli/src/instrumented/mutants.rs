@@ -6,7 +6,6 @@
 
 use super::case::{Case, CaseResult};
 use super::{MARK_EQUAL, cpu_time, exec_instrumented, on_threads, probe, run_probed};
-use crate::files::{self, FileError};
 use crate::incident::{self, INCIDENTS, Incident};
 use crate::sweep::Plans;
 use crate::threads::WorkQueue;
@@ -14,6 +13,7 @@ use anyhow::{Context, Result, bail};
 use sim_fuzzers::raft;
 use sim_machine::random::{SimRng, fnv1a};
 use sim_plan::Plan;
+use sim_report::files::{self, FileError};
 use std::collections::BTreeMap;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};

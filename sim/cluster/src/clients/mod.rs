@@ -81,3 +81,12 @@ pub fn start(cluster: &Cluster) {
         cluster.spawn_client(hostile::run);
     }
 }
+
+/// Waits for all client tasks, including those that are started in the meantime.
+pub async fn join(cluster: &Cluster) {
+    let mut tasks = cluster.take_tasks();
+    while let Some(task) = tasks.pop() {
+        task.await.expect("client panicked");
+        tasks.append(&mut cluster.take_tasks());
+    }
+}

@@ -4,5 +4,6 @@ pub mod cluster;
 pub mod copies;
 pub mod host;
 pub mod process;
+pub mod supervisor;
 pub mod waiting;
 pub mod work;

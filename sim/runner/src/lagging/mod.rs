@@ -7,7 +7,6 @@
 mod queries;
 mod round;
 
-use crate::faults::scripted::Faults;
 use futures::future::{join, join_all};
 use queries::Query;
 use round::Round;
@@ -18,6 +17,7 @@ use sim_check::history::calls::Request;
 use sim_cluster::caller::Caller;
 use sim_cluster::clients::{backups, watcher};
 use sim_cluster::members::cluster::Cluster;
+use sim_faults::scripted::Faults;
 use sim_machine::random::SimRng;
 use sim_machine::timer;
 use sim_plan::fault::{Direction, Fault, Target};

@@ -4,8 +4,6 @@
 //! may report losses. Neither may silently return wrong data.
 
 use super::member::Process;
-use crate::faults::bit_rot::damage_file;
-use crate::faults::wal_corruption::{looks_torn, segments};
 use detcd_env::recorder::NoRecorder;
 use detcd_env::{Disk, MemDisk};
 use detcd_proto::Error;
@@ -17,6 +15,8 @@ use detcd_storage::{BackupFile, DataDir, ReadableLog, Salvage, VoteFiles};
 use sim_check::guarantee::{Finding, Guarantee, Verdict, fail};
 use sim_cluster::event_log::images::AnyError;
 use sim_cluster::event_log::{SharedEventLog, images};
+use sim_faults::bit_rot::damage_file;
+use sim_faults::wal_corruption::{looks_torn, segments};
 use sim_machine::directories::{DATA_DIR, checkpoint_dir, wal_dir};
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskFaults;

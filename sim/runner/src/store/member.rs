@@ -16,7 +16,7 @@ use sim_machine::directories::DATA_DIR;
 use sim_machine::disk::SimDisk;
 use sim_machine::secrets::SimSecrets;
 use sim_machine::timer::timeout;
-use sim_plan::{Plan, settings};
+use sim_plan::Plan;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

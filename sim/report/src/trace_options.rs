@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 const ARROWS_MAX: usize = 1_000;
 
 #[derive(clap::Args, Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct TraceOptions {
+pub struct TraceOptions {
     /// Show Raft messages
     #[arg(long, help_heading = "Trace options")]
     messages: bool,
@@ -30,7 +30,7 @@ pub(crate) struct TraceOptions {
 
 impl TraceOptions {
     /// Prints the selected trace lines in time order. The run must have kept its trace.
-    pub(crate) fn print_trace(&self, outcome: &Outcome) {
+    pub fn print_trace(&self, outcome: &Outcome) {
         print!("{}", self.select(&outcome.trace));
 
         if self.from.zip(self.to).is_some_and(|(from, to)| from > to) {
@@ -45,7 +45,7 @@ impl TraceOptions {
 
     /// Sets the initial view of a page, and adds message arrows if they were requested or the run
     /// failed. If there are too many, it keeps those around the violation, or else the first ones.
-    pub(crate) fn annotate(&self, timeline: &mut Timeline, outcome: &Outcome) {
+    pub fn annotate(&self, timeline: &mut Timeline, outcome: &Outcome) {
         let end = outcome.totals.simulated_ms * 1_000;
         if self.has_time_range() {
             timeline.focus = Some((self.from.unwrap_or(0), self.to.unwrap_or(end)));
@@ -61,7 +61,7 @@ impl TraceOptions {
 
     /// The file name for the page of the run `name`. A filtered page gets its own file, so that it
     /// does not replace the complete page of a failure.
-    pub(crate) fn page_file(&self, name: &str) -> String {
+    pub fn page_file(&self, name: &str) -> String {
         let is_filtered = self.has_time_range() || !self.member.is_empty();
         format!("{name}{}.html", if is_filtered { "-filtered" } else { "" })
     }
@@ -128,7 +128,7 @@ fn nearest(mut arrows: Vec<Arrow>, center: Micros) -> Vec<Arrow> {
 ///
 /// Messages carry no ID, but identical ones arrive in order. Pairing from the end of the trace
 /// keeps a lost heartbeat from making all later heartbeats look delayed.
-pub(crate) fn arrows(trace: &[String]) -> Vec<Arrow> {
+pub fn arrows(trace: &[String]) -> Vec<Arrow> {
     let mut receipts: BTreeMap<_, VecDeque<Micros>> = BTreeMap::new();
     let mut arrows = Vec::new();
     for line in trace.iter().rev().map(|text| Line::parse(text)) {

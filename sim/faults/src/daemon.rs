@@ -27,7 +27,7 @@ async fn sleep_ms(ms: u64) {
 }
 
 /// Injects a daemon fault. `number` is the position of its action in the plan.
-pub(super) async fn execute(cluster: &Cluster, number: usize, fault: &Fault) {
+pub(crate) async fn execute(cluster: &Cluster, number: usize, fault: &Fault) {
     match *fault {
         Fault::Terminate { target, signals, down_ms } => {
             let member = cluster.resolve(target);

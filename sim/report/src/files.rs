@@ -10,18 +10,18 @@ const TEXT_BYTES_MAX: u64 = 4 << 20;
 /// A file could not be read or written.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {error}", path.display())]
-pub(crate) struct FileError {
+pub struct FileError {
     path: PathBuf,
     error: io::Error,
 }
 
 impl FileError {
-    pub(crate) fn new(path: impl Into<PathBuf>, error: io::Error) -> FileError {
+    pub fn new(path: impl Into<PathBuf>, error: io::Error) -> FileError {
         FileError { path: path.into(), error }
     }
 }
 
-pub(crate) fn read_to_string(path: &Path) -> Result<String, FileError> {
+pub fn read_to_string(path: &Path) -> Result<String, FileError> {
     let bytes =
         text::read_file(path, TEXT_BYTES_MAX).map_err(|error| FileError::new(path, error))?;
     String::from_utf8(bytes).map_err(|error| {
@@ -32,13 +32,13 @@ pub(crate) fn read_to_string(path: &Path) -> Result<String, FileError> {
 }
 
 /// Like [`write`], for a path that the user chose. See [`OutputKind::check`].
-pub(crate) fn write_output(kind: OutputKind, path: &Path, contents: &str) -> Result<(), FileError> {
+pub fn write_output(kind: OutputKind, path: &Path, contents: &str) -> Result<(), FileError> {
     kind.check(path, &[]).map_err(|error| FileError::new(path, error))?;
     write(path, contents)
 }
 
 /// Writes a file, and first creates its directory if that is missing.
-pub(crate) fn write(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), FileError> {
+pub fn write(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), FileError> {
     if let Some(dir) = path.parent() {
         fs::create_dir_all(dir).map_err(|error| FileError::new(path, error))?;
     }

@@ -3,10 +3,9 @@
 
 pub(crate) mod catch_up;
 pub(crate) mod copies;
+pub(crate) mod disaster;
 pub(crate) mod large_keyspace;
 pub(crate) mod lease_failover;
 mod operations;
-pub(crate) mod planned;
-pub(crate) mod rollback;
 pub(crate) mod space;
 pub(crate) mod wrong_urls;

@@ -1,8 +1,8 @@
-//! Injects the faults that corrupt files on a disk. `super::bit_rot` knows which places may be
+//! Injects the faults that corrupt files on a disk. `crate::bit_rot` knows which places may be
 //! corrupted.
 
-use super::bit_rot::{self, MisdirectedWrite};
-use super::wal_corruption::{self, Place};
+use crate::bit_rot::{self, MisdirectedWrite};
+use crate::wal_corruption::{self, Place};
 use detcd_proto::etcdserverpb::PutRequest;
 use detcd_timeline::record::EventKind;
 use sim_check::history::calls::Request;

@@ -14,7 +14,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Polls the damaged members for the whole run, and ends `Cause::Damage` for each repaired one.
-pub(crate) async fn watch(cluster: Cluster) {
+pub async fn watch(cluster: Cluster) {
     loop {
         timer::sleep(POLL_INTERVAL).await;
         for member in each(cluster.event_log().condition().damaged) {

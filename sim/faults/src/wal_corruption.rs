@@ -1,7 +1,7 @@
 //! Corrupts arbitrary locations in a member's WAL and vote files.
 //!
 //! Damage is undone if it looks like a torn write at the end of the log, because a member can't
-//! detect such a loss of entries by itself. Only a leader can, so `post_heal/rollback.rs` tests
+//! detect such a loss of entries by itself. Only a leader can, so `sim/scenario/src/rollback.rs` tests
 //! that case with a leader that stays up.
 
 use sim_cluster::members::cluster::Cluster;
@@ -13,21 +13,21 @@ use std::path::{Path, PathBuf};
 const BLOCK_BYTES: u64 = 4096;
 
 /// The position of a byte on a disk.
-pub(crate) struct Place {
-    pub(crate) path: PathBuf,
-    pub(crate) offset: u64,
+pub struct Place {
+    pub path: PathBuf,
+    pub offset: u64,
 }
 
 /// A file that may end in preallocated zeros.
-pub(crate) struct WrittenFile {
-    pub(crate) path: PathBuf,
+pub struct WrittenFile {
+    pub path: PathBuf,
     /// The number of bytes up to and including the last one that is not zero.
-    pub(crate) used: u64,
-    pub(crate) len: u64,
+    pub used: u64,
+    pub len: u64,
 }
 
 /// The segments of the log, oldest first.
-pub(crate) fn segments(disk: &SimDisk) -> Vec<WrittenFile> {
+pub fn segments(disk: &SimDisk) -> Vec<WrittenFile> {
     written_files(disk, &wal_dir(disk), |name| name.ends_with(".wal"))
 }
 
@@ -58,7 +58,7 @@ fn is_vote_file(path: &str) -> bool {
 /// Whether the damage between two images of a disk looks like a torn write: a sector of the last
 /// segment has turned to zeros, and its last batch is no longer intact. This deliberately does not
 /// use the server's parser, which is under test.
-pub(crate) fn looks_torn(before: &SimDisk, after: &SimDisk) -> bool {
+pub fn looks_torn(before: &SimDisk, after: &SimDisk) -> bool {
     const BATCH_MAGIC: &[u8] = b"BCTH";
     const SECTOR_BYTES: usize = detcd_env::SECTOR_BYTES as usize;
 

@@ -5,8 +5,6 @@
 //! This runs in the healed cluster, because only the leader that got the acknowledgements can tell
 //! the follower of its loss. If that leader failed first, Raft could not keep the writes.
 
-use crate::faults::wal_corruption::segments;
-use crate::heal;
 use detcd_env::SECTOR_BYTES;
 use sim_check::guarantee::Guarantee;
 use sim_check::history::requests;
@@ -14,6 +12,8 @@ use sim_check::invariants::raft::Fact;
 use sim_cluster::caller::Caller;
 use sim_cluster::members::cluster::Cluster;
 use sim_cluster::members::waiting::{agreed_leader, limit, wait_for_leader, wait_until};
+use sim_faults::heal;
+use sim_faults::wal_corruption::segments;
 use sim_machine::disk::SimDisk;
 use sim_machine::random::SimRng;
 use sim_plan::options::Mode;
@@ -33,7 +33,7 @@ enum RecoveryError {
 }
 
 /// Executes the rollback of the plan, if all members are up and intact.
-pub(crate) async fn check(cluster: &Cluster) {
+pub async fn check(cluster: &Cluster) {
     let event_log = cluster.event_log();
     let all: Vec<usize> = (0..cluster.plan().options.members).collect();
     if !can_run(cluster, &all) {

@@ -1,6 +1,6 @@
 //! Executes a plan's faults. Each runs in its own task, which also ends the fault.
 
-use super::{daemon, disk_corruption, freeze, fsync_data_loss, memory_corruption};
+use crate::{daemon, disk_corruption, freeze, fsync_data_loss, memory_corruption};
 use detcd_env::locks::Mutex;
 use detcd_timeline::record::EventKind;
 use madsim::task::NodeId;
@@ -56,7 +56,7 @@ pub(crate) fn overrides_setting(fault: &Fault) -> bool {
 ///
 /// Every task consumes random numbers of the scheduler, so spawning the tasks up front would let
 /// a late action change the run from its start.
-pub(crate) async fn run_actions(
+pub async fn run_actions(
     cluster: &Cluster,
     actions: &[Action],
     first_number: usize,

@@ -1,7 +1,7 @@
 //! Corrupts files on a member's disk: flips bits, and moves writes to the wrong place.
 
-use crate::faults::wal_corruption;
-use crate::faults::wal_corruption::{Place, WrittenFile};
+use crate::wal_corruption;
+use crate::wal_corruption::{Place, WrittenFile};
 use detcd_env::{Disk, SECTOR_BYTES};
 use detcd_state::mvcc::Location;
 use detcd_storage::data_file;
@@ -48,7 +48,7 @@ fn checkpoint_files(disk: &SimDisk, kind: &str) -> Vec<PathBuf> {
 
 /// Damages the file at `path` at a random offset, and returns that place. `Damage::Replaced`
 /// overwrites the file with the contents of `oldest`.
-pub(crate) fn damage_file(
+pub fn damage_file(
     disk: &SimDisk,
     path: &Path,
     oldest: &Path,

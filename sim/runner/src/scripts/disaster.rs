@@ -6,7 +6,7 @@
 //! it had applied, as the only member: learners and unstarted members must be gone, and returning
 //! old members must not join it.
 
-use super::partial_restore;
+use crate::worlds::partial_restore;
 use detcd_proto::Error;
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::cluster_client::ClusterClient;

@@ -1,8 +1,8 @@
 //! Ends the faults on all members or on a quorum, depending on the plan's mode, and checks that the
 //! healed members recover. They are listed in `EventLog::healed_members`.
 
-use crate::faults::memory_corruption;
-use crate::faults::tasks::restore_latency;
+use crate::memory_corruption;
+use crate::tasks::restore_latency;
 use detcd_proto::Error;
 use detcd_proto::etcdserverpb::HashKvRequest;
 use detcd_timeline::record::EventKind;
@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const CORRUPTION_MAX: Nanos = 12 * SECOND;
 
 /// Ends the faults. The healed members must then elect a leader, catch up, serve, and agree.
-pub(super) async fn heal(cluster: &Cluster) {
+pub async fn heal(cluster: &Cluster) {
     let event_log = cluster.event_log();
     end_faults(cluster);
 
@@ -76,7 +76,7 @@ pub(super) async fn heal(cluster: &Cluster) {
 
 /// Replaces the members that have lost their logs, as an operator would. Their replacements must
 /// then catch up and serve too. In liveness mode only a bare quorum runs, which is left as it is.
-pub(crate) async fn replace_halted_members(cluster: &Cluster) {
+pub async fn replace_halted_members(cluster: &Cluster) {
     if cluster.plan().mode == Mode::Liveness || cluster.plan().is_scripted {
         return;
     }
@@ -127,7 +127,7 @@ async fn check_that_all_serve(cluster: &Cluster) {
 /// Waits until the healed members are past the grace periods of earlier faults, in which the
 /// checkers still accept failed calls. Gives up after the time limit of an election. Does not wait
 /// while a member has unrepaired damage, which may stay undetected for any length of time.
-pub(super) async fn wait_until_fault_free(cluster: &Cluster) {
+pub async fn wait_until_fault_free(cluster: &Cluster) {
     let event_log = cluster.event_log();
     let until = event_log.now() + limit(&cluster.plan().options);
     wait_until(cluster, until, POLL_INTERVAL, || {

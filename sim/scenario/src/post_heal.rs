@@ -10,7 +10,7 @@ use sim_plan::post_heal_check::PostHealCheck;
 const BAND: usize = usize::MAX;
 
 /// Runs `work` if the plan includes the check, and otherwise returns the default.
-pub(crate) async fn run<T: Default>(
+pub async fn run<T: Default>(
     cluster: &Cluster,
     check: PostHealCheck,
     work: impl Future<Output = T>,
@@ -22,7 +22,7 @@ pub(crate) async fn run<T: Default>(
 }
 
 /// Executes `work` under a label in the trace and the timeline, and counts it for the summary.
-pub(crate) async fn run_labeled<T>(
+pub async fn run_labeled<T>(
     cluster: &Cluster,
     name: &'static str,
     action: &str,

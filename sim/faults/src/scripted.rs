@@ -1,6 +1,6 @@
 //! The faults of a script. Unlike those of a plan, most last until the script ends them.
 
-use super::tasks;
+use crate::tasks;
 use futures::FutureExt;
 use madsim::task::NodeId;
 use sim_check::causes::Cause;
