@@ -19,7 +19,7 @@ type Files = BTreeMap<String, Vec<u8>>;
 
 const OUT: &str = "target/instrumented";
 /// The roots of the module trees to instrument.
-const ROOTS: [&str; 8] = [
+const ROOTS: [&str; 9] = [
     "src/raft/src/lib.rs",
     "src/state/src/lib.rs",
     "src/storage/src/lib.rs",
@@ -28,8 +28,9 @@ const ROOTS: [&str; 8] = [
     "src/rpc/src/lib.rs",
     "src/daemon/src/lib.rs",
     "src/archive/src/lib.rs",
+    "src/client/src/lib.rs",
 ];
-const CRATES: [&str; 9] = [
+const CRATES: [&str; 10] = [
     "src/raft",
     "src/state",
     "src/storage",
@@ -38,6 +39,7 @@ const CRATES: [&str; 9] = [
     "src/rpc",
     "src/daemon",
     "src/archive",
+    "src/client",
     "sim/cli",
 ];
 /// Each file's site numbers start at a multiple of this, so adding a site rarely renumbers other

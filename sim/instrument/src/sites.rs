@@ -65,6 +65,20 @@ impl Sites<'_> {
         self.insert(range.end, ")");
     }
 
+    /// Visits the body of a loop. If it ends with an assignment, the next iteration may move out of
+    /// that variable, so the assignment can't be dropped.
+    fn loop_body(&mut self, body: &syn::Block) {
+        let Some((last, others)) = body.stmts.split_last() else { return };
+        for statement in others {
+            self.visit_stmt(statement);
+        }
+
+        match last {
+            Stmt::Expr(Expr::Assign(_), _) => visit::visit_stmt(self, last),
+            _ => self.visit_stmt(last),
+        }
+    }
+
     /// Whether the code still compiles if a mutant can skip this statement.
     fn can_drop(&self, expr: &Expr) -> bool {
         match expr {
@@ -179,17 +193,11 @@ impl<'ast> Visit<'ast> for Sites<'_> {
                     self.visit_expr(otherwise);
                 }
             }
-            // A loop whose body is one assignment: the condition may move out of that variable, so
-            // the assignment can't be dropped.
-            Expr::While(while_loop)
-                if matches!(while_loop.body.stmts[..], [Stmt::Expr(Expr::Assign(_), _)]) =>
-            {
-                self.condition(&while_loop.cond);
-            }
             Expr::While(while_loop) => {
                 self.condition(&while_loop.cond);
-                self.visit_block(&while_loop.body);
+                self.loop_body(&while_loop.body);
             }
+            Expr::Loop(endless) => self.loop_body(&endless.body),
             _ => visit::visit_expr(self, expr),
         }
     }
