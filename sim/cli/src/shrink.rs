@@ -260,7 +260,8 @@ impl Search<'_> {
     fn simpler_options(&mut self) {
         self.attempt_change(|plan| plan.options.clock_rates = vec![1000; plan.options.members]);
         self.attempt_change(|plan| plan.options.host_names = None);
-        self.attempt_change(|plan| plan.options.wire = None);
+        self.attempt_change(|plan| plan.options.transport = Default::default());
+        self.attempt_change(|plan| plan.options.wire = Default::default());
         self.attempt_change(|plan| {
             // The diagnosis needs the flag that enables the flight recorder.
             plan.workload.diagnose_at_ms = None;

@@ -41,8 +41,8 @@ impl Plan {
             // Backpressure applies to writes only when the byte threshold triggers a checkpoint.
             options.checkpoints.log_bytes = rng.log_between(256, 4 << 10);
         }
-        // Encoding peer messages is expensive, and ordinary plans already cover it.
-        options.wire = None;
+        // Short reads and JSON are expensive, and ordinary plans already cover them.
+        options.wire = crate::options::Wire::default();
         if SimRng::new(seed, "lagging").chance(LAGGING_PER_MILLE) {
             plan.focus_on_lagging(&mut rng, size);
             return plan;

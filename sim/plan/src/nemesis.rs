@@ -543,7 +543,7 @@ fn loss(rng: &mut SimRng, context: &PlanContext) -> Fault {
 /// is empty, which stands for the whole network.
 fn maybe_one_link(rng: &mut SimRng, context: &PlanContext) -> Vec<(usize, usize)> {
     let members = context.options.members;
-    if context.options.wire.is_none() || members == 1 || rng.chance(400) {
+    if !context.options.uses_tcp() || members == 1 || rng.chance(400) {
         return Vec::new();
     }
 

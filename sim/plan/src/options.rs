@@ -114,10 +114,8 @@ pub struct Options {
     pub lease_checkpoint_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host_names: Option<HostNames>,
-    /// If set, peer messages are serialized over TCP, as client traffic always is. Otherwise they
-    /// are passed as values.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub wire: Option<Wire>,
+    pub transport: Transport,
+    pub wire: Wire,
     pub source: SettingsSource,
     /// Additional flags for all members, by name.
     pub flags: BTreeMap<String, String>,
@@ -170,6 +168,25 @@ impl Disks {
     }
 }
 
+/// How members exchange messages. Clients always use simulated TCP.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Transport {
+    /// HTTP/2 over simulated TCP, as in production.
+    #[default]
+    Http2,
+    /// madsim's version of tonic passes messages as values. It has no backpressure, cannot delay a
+    /// single link, and lets a handler run on after its caller has gone.
+    MadsimTonic,
+}
+
+impl Transport {
+    fn generate(seed: u64) -> Transport {
+        let is_tonic = SimRng::new(seed, "options/transport").chance(60);
+        if is_tonic { Transport::MadsimTonic } else { Transport::Http2 }
+    }
+}
+
 /// How sockets behave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -196,20 +213,19 @@ impl Default for Wire {
 }
 
 impl Wire {
-    /// Picks the behavior of sockets for 30% of the seeds. In the others, members exchange messages
-    /// without sockets.
-    fn generate(seed: u64) -> Option<Wire> {
+    /// Picks small buffers, short reads and stalls for 30% of the seeds.
+    fn generate(seed: u64) -> Wire {
         let mut rng = SimRng::new(seed, "options/wire");
         if !rng.chance(300) {
-            return None;
+            return Wire::default();
         }
 
-        Some(Wire {
+        Wire {
             buffer_bytes: rng.log_between(4 << 10, 1 << 20) as usize,
             short_reads_per_mille: *rng.pick(&[0, 20, 300]),
             stalls_per_mille: *rng.pick(&[0, 0, 5, 50]),
             json_per_mille: *rng.pick(&[0, 200, 500]),
-        })
+        }
     }
 }
 
@@ -367,6 +383,11 @@ impl Options {
         self.limits.contains_key("memory_bytes") || self.flags.contains_key("memory-limit-bytes")
     }
 
+    /// Whether members communicate over TCP.
+    pub fn uses_tcp(&self) -> bool {
+        self.transport == Transport::Http2
+    }
+
     /// The value of a numeric flag.
     pub fn number(&self, flag: &str, default: u64) -> u64 {
         self.flags.get(flag).and_then(|text| text.parse().ok()).unwrap_or(default)
@@ -406,7 +427,7 @@ impl Options {
         *self = Options {
             kubeadm: true,
             flags: flags.map(|(name, value)| (name.into(), value.into())).into(),
-            wire: Some(self.wire.unwrap_or_default()),
+            wire: self.wire,
             // Keep the short timeouts: with the production ones, a run has time for few elections.
             heartbeat_ms: self.heartbeat_ms,
             election_ms: self.election_ms,
@@ -445,7 +466,8 @@ impl Options {
             lease_checkpoint_ms: default_lease_checkpoints(),
             host_names: None,
             old_feature_version: default_old_feature_version(),
-            wire: None,
+            transport: Transport::Http2,
+            wire: Wire::default(),
             source: SettingsSource::Flags,
             flags: BTreeMap::new(),
             limits: BTreeMap::new(),
@@ -500,6 +522,7 @@ impl Options {
             quotas: generate_quotas(seed, members),
             auto_compaction_ms: generate_auto_compaction(seed),
             lease_checkpoint_ms: generate_lease_checkpoints(seed),
+            transport: Transport::generate(seed),
             wire: Wire::generate(seed),
             source: *SimRng::new(seed, "options/source").pick(&[Flags, Flags, Variables, File]),
             thresholds: Thresholds {

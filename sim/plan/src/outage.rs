@@ -5,7 +5,7 @@
 
 use crate::clients::{Weights, Workload};
 use crate::fault::{Action, Fault, Shape, Target};
-use crate::options::{Options, Wire};
+use crate::options::Options;
 use crate::plan::Plan;
 use sim_machine::random::SimRng;
 use std::ops::Range;
@@ -114,12 +114,6 @@ impl Outage {
         let after_ms = faults.iter().map(|fault| fault.time_ms.end).fold(0, u64::max) + 6_000;
 
         let mut options = Options::production(size);
-        let needs_tcp = faults
-            .iter()
-            .any(|fault| matches!(fault.cause, TrueCause::PacketLoss | TrueCause::Overload));
-        if rng.chance(300) || needs_tcp {
-            options.wire = Some(Wire::default());
-        }
         options.flags.insert("flight-recorder-bytes".into(), "1048576".into());
         let mut plan = Plan { seed, duration_ms: after_ms, ..plain_plan(options) };
         plan.workload.operations = after_ms / 100;

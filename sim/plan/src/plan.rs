@@ -10,7 +10,7 @@ use crate::clients::{Weights, Workload};
 use crate::fault::describe::targets_trigger;
 use crate::fault::{Action, Fault, FaultKind};
 use crate::nemesis::PlanContext;
-use crate::options::{HostNames, Mode, NORMAL_CLOCK_RATES, Options, Size, Wire};
+use crate::options::{HostNames, Mode, NORMAL_CLOCK_RATES, Options, Size};
 use crate::post_heal_check::{PostHealCheck, supports_large_keyspace};
 use crate::second_phase::Phase;
 use crate::{nemesis, settings, spelling};
@@ -407,8 +407,6 @@ impl Plan {
             checkpoints: generated.checkpoints,
             disks: generated.disks,
             host_names: HostNames::generate(seed, Mode::Safety, 500, plan.duration_ms),
-            // Pods report over HTTP that they have no data.
-            wire: Some(Wire::default()),
             flags: [("statefulset".into(), "true".into())].into(),
             ..Options::production(*rng.pick(&[1, 3, 3, 3, 5]))
         };
@@ -649,7 +647,7 @@ impl Plan {
                     return Err(InvalidPlan::EmptyLatencyRange);
                 }
                 Fault::Delay { links, .. } | Fault::Loss { links, .. }
-                    if !links.is_empty() && self.options.wire.is_none() =>
+                    if !links.is_empty() && !self.options.uses_tcp() =>
                 {
                     return Err(InvalidPlan::LinksWithoutTcp(*at_ms));
                 }
@@ -765,7 +763,9 @@ mod tests {
         assert!(!is_rejected(|_| {}));
         assert!(is_rejected(|plan| plan.duration_ms -= 1));
         assert!(is_rejected(|plan| plan.options.members += 1));
-        assert!(is_rejected(|plan| plan.options.wire = None));
+        assert!(
+            is_rejected(|plan| plan.options.transport = crate::options::Transport::MadsimTonic)
+        );
         assert!(is_rejected(|plan| plan.actions = plan.first_actions()));
     }
 
@@ -865,6 +865,16 @@ mod tests {
 
         let changes_three = |plan: &Plan| plan.options.members == 3 && plan.changes_members();
         assert!(percent_of_small_plans(changes_three) >= 10);
+    }
+
+    #[test]
+    fn nine_seeds_in_ten_and_plan_files_use_the_transport_of_production() {
+        // Other kinds of plans use it at least as often as dense ones.
+        let plans = (0..500).map(|seed| Plan::dense(seed, Size::Small));
+        let over_tcp = plans.filter(|plan| plan.options.uses_tcp()).count();
+
+        assert!((450..495).contains(&over_tcp), "{over_tcp}");
+        assert!(Plan::from_toml("").unwrap().options.uses_tcp());
     }
 
     #[test]

@@ -4,7 +4,7 @@ use crate::Plan;
 use crate::bounds::{self, OutOfRange};
 use crate::clients::Workload;
 use crate::fault::{Fault, describe};
-use crate::options::{Options, Wire};
+use crate::options::Options;
 use std::time::Duration;
 
 /// The longest simulated time that a script may take.
@@ -37,12 +37,12 @@ pub enum InvalidScript {
 }
 
 impl Plan {
-    /// The plan of a default scenario: three members that use TCP, and no load.
+    /// The plan of a default scenario: three members and no load.
     pub fn scripted() -> Plan {
         let mut workload = Workload { clients: 0, probe_ms: 0, ..Workload::standard() };
         workload.weights.transaction = 3;
 
-        let mut options = Options { wire: Some(Wire::default()), ..Options::production(3) };
+        let mut options = Options::production(3);
         options.flags.insert("max-learners".into(), "1".into());
 
         let duration_ms = DURATION_MAX.as_millis() as u64;

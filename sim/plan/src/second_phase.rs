@@ -61,7 +61,7 @@ impl Disturbance {
             ]);
         }
 
-        if can_lose_a_member && options.wire.is_some() {
+        if can_lose_a_member && options.uses_tcp() {
             choices.push((Disturbance::SlowLinks, 5));
         }
 

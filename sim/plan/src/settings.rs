@@ -53,7 +53,7 @@ pub(crate) fn generate_flags(seed: u64, mode: Mode, options: &Options) -> Flags 
         ("pre-vote", matches!(mode, Mode::Safety | Mode::CrashAndCorrupt), &["false"]),
         ("max-txn-ops", has_small_limits, &["2", "4", "8"]),
         ("max-request-bytes", has_small_limits, &["2048", "4096"]),
-        ("enable-grpc-gateway", options.wire.is_none(), &["false"]),
+        ("enable-grpc-gateway", options.wire.json_per_mille == 0, &["false"]),
         ("auto-compaction-mode", options.auto_compaction_ms == 0, &["revision"]),
     ];
     let conditional =

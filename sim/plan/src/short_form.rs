@@ -5,8 +5,8 @@ use crate::Plan;
 impl Plan {
     /// Like [`Plan::to_toml`], but omits each table and each line that the plan does not need.
     ///
-    /// A default can depend on other lines: one weight resets the others to 0, and an empty
-    /// `[options.wire]` is significant. Every omission is therefore verified by parsing.
+    /// A default can depend on other lines: one weight resets the others to 0. Every
+    /// omission is therefore verified by parsing.
     pub fn to_short_toml(&self) -> String {
         let full = self.to_toml();
         let tables = full.split("\n\n").map(|table| table.lines().collect());
@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn only_values_that_differ_from_the_defaults_are_printed() {
-        let text = "seed = 7\n\n[options]\nmembers = 5\n\n[options.wire]\n\n\
+        let text = "seed = 7\n\n[options]\nmembers = 5\n\n\
                     [workload.weights]\nput = 6\n\n\
                     [[actions]]\nat_ms = 1\nfault = \"isolate\"\ntarget = \"m4\"\nfor_ms = 2\n";
 

@@ -140,7 +140,7 @@ impl Timing {
 
         // The simulated timer rounds every wait up to a millisecond.
         let mut message = (options.latency_us.1.div_ceil(1_000) + 1) * MILLISECOND;
-        if options.wire.is_some_and(|wire| wire.stalls_per_mille > 0) {
+        if options.wire.stalls_per_mille > 0 {
             message += 10 * MILLISECOND;
         }
         let sync = options.fsync_us.1.div_ceil(1_000) * MILLISECOND;

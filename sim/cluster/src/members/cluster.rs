@@ -145,7 +145,7 @@ impl Cluster {
         event_log: &SharedEventLog,
     ) -> (Cluster, mpsc::UnboundedReceiver<Stop>) {
         let runtime = Handle::current();
-        sockets::begin(plan.seed, plan.options.wire);
+        sockets::begin(plan.seed, &plan.options);
         event_log.prepare(plan);
 
         let (stops, stopped) = mpsc::unbounded_channel();

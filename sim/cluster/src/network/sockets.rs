@@ -9,7 +9,7 @@ use madsim::net::{NetSim, TcpListener, TcpStream};
 use madsim::task::NodeId;
 use sim_machine::random::SimRng;
 use sim_machine::timer::{self, Timer};
-use sim_plan::options::Wire;
+use sim_plan::options::{Options, Wire};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
@@ -39,9 +39,9 @@ pub(crate) const PEER_PORTS: [u16; 4] = [2380, 2381, 2382, 2383];
 
 /// The sockets of one run.
 struct Sockets {
-    /// The plan's socket faults. `None` if members bypass TCP and use madsim's tonic. Clients
-    /// always use TCP.
-    wire: Option<Wire>,
+    wire: Wire,
+    /// Whether members use these sockets too. Clients always do.
+    carry_grpc: bool,
     rng: SimRng,
     /// For each listening address, the connections that it has not accepted yet.
     listeners: BTreeMap<SocketAddr, Weak<Backlog>>,
@@ -107,7 +107,7 @@ impl Sockets {
 
     /// Decides whether a read is short, and then how many of the `available` bytes it returns.
     fn sample_short_read(&mut self, available: usize) -> Option<usize> {
-        if !self.rng.chance(self.wire.unwrap_or_default().short_reads_per_mille) {
+        if !self.rng.chance(self.wire.short_reads_per_mille) {
             return None;
         }
         if available <= 1 {
@@ -119,7 +119,7 @@ impl Sockets {
     /// Decides whether the next read stalls. That is more likely after a short read, because the
     /// reader would otherwise get the remaining bytes without yielding.
     fn sample_stall(&mut self, after_short_read: bool) -> Option<Timer> {
-        let mut per_mille = self.wire.unwrap_or_default().stalls_per_mille;
+        let mut per_mille = self.wire.stalls_per_mille;
         if after_short_read {
             per_mille *= 4;
         }
@@ -147,9 +147,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Sets up the sockets of the run on this thread.
-pub fn begin(seed: u64, wire: Option<Wire>) {
+pub fn begin(seed: u64, options: &Options) {
     SOCKETS.set(Some(Sockets {
-        wire,
+        wire: options.wire,
+        carry_grpc: options.uses_tcp(),
         rng: SimRng::new(seed, "sockets"),
         listeners: BTreeMap::new(),
         connections: Vec::new(),
@@ -164,7 +165,7 @@ pub fn begin(seed: u64, wire: Option<Wire>) {
 
 /// Whether gRPC between members travels over these sockets.
 pub(crate) fn carry_grpc() -> bool {
-    with_sockets(|sockets| sockets.wire.is_some())
+    with_sockets(|sockets| sockets.carry_grpc)
 }
 
 /// How a client sends its requests.
@@ -179,12 +180,14 @@ pub(crate) enum Encoding {
 /// Picks the encoding for a new channel of a client.
 pub(crate) fn pick_encoding() -> Encoding {
     use Encoding::{Gzip, JsonInHttp1, JsonInHttp2, Protobuf};
-    with_sockets(|Sockets { wire, rng, .. }| match wire {
-        Some(wire) if rng.chance(wire.json_per_mille) => {
+    with_sockets(|Sockets { wire, rng, .. }| {
+        if rng.chance(wire.json_per_mille) {
             *rng.pick(&[JsonInHttp1, JsonInHttp1, JsonInHttp2])
+        } else if rng.chance(100) {
+            Gzip
+        } else {
+            Protobuf
         }
-        Some(_) if rng.chance(100) => Gzip,
-        _ => Protobuf,
     })
 }
 
@@ -451,7 +454,7 @@ impl AsyncWrite for SimSocket {
             return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
         }
 
-        let buffer_bytes = with_sockets(|sockets| sockets.wire.unwrap_or_default().buffer_bytes);
+        let buffer_bytes = with_sockets(|sockets| sockets.wire.buffer_bytes);
         let space = buffer_bytes - pipe.unread;
         let mut part = &bytes[..bytes.len().min(space)];
         // As on Linux, a write that does not fit waits until a third of the buffer is free. madsim

@@ -209,7 +209,7 @@ fn limits(cluster: &Cluster) -> Limits {
         ..Load::default()
     };
 
-    let tcp_tasks = if options.wire.is_some() { TCP_TASKS_PER_PEER } else { 0 };
+    let tcp_tasks = if options.uses_tcp() { TCP_TASKS_PER_PEER } else { 0 };
     let idle_tasks = TASKS_IDLE + (TASKS_PER_PEER + tcp_tasks) * plan.slots();
     let greedy = if options.has_low_memory_limit() { GREEDY_CALLS_MAX } else { 0 };
     let busy_tasks = idle_tasks + 3 * requests + 4 * streams + greedy;

@@ -338,7 +338,7 @@ impl Degradation {
             (self.delay.as_ref().is_none_or(|delay| delay.ms > 0), "a delay above 0"),
             (self.flap.is_none_or(|flap| flap.down_ms > 0), "a `down_ms` above 0"),
             (self.stalls.is_none_or(|stalls| stalls.for_ms > 0), "a `for_ms` above 0"),
-            (options.wire.is_some(), "members that talk over TCP (`options.wire`)"),
+            (options.uses_tcp(), "the default `options.transport`"),
             (
                 supports_data_stall || !self.disks.contains(&Disk::DataStalled),
                 "`separate_wal_dir`, 16 MiB `memory_bytes` and few `log_bytes` for `data-stalled`",

@@ -7,7 +7,7 @@ use super::condition::{
 use super::requirements::{Bounds, requirements};
 use crate::Plan;
 use crate::clients::{Weights, Workload};
-use crate::options::{Mode, Options, Size, Wire};
+use crate::options::{Mode, Options, Size};
 use sim_machine::random::SimRng;
 
 /// Maximum generated fsync latency. A write may need three fsyncs, and times out after five seconds
@@ -69,9 +69,6 @@ fn ordinary_options(rng: &mut SimRng, generated: &Options) -> Options {
     Options {
         heartbeat_ms,
         election_ms,
-        // TCP is required to delay individual links, and for connections to hang when their link is
-        // cut.
-        wire: Some(Wire::default()),
         separate_wal_dir: generated.separate_wal_dir,
         checkpoint_entries: generated.checkpoint_entries.max(50),
         disks: generated.disks,

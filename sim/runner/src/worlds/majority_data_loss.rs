@@ -63,7 +63,7 @@ struct World {
 /// Executes a plan with `majority_data_loss`.
 pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     let event_log = SharedEventLog::new(Default::default(), 0, keep_trace);
-    sockets::begin(plan.seed, None);
+    sockets::begin(plan.seed, &plan.options);
     let world = World::new(&plan, event_log.clone());
 
     let runtime = Handle::current();

@@ -45,7 +45,7 @@ struct Operator {
 /// Executes a plan with `statefulset`.
 pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     let event_log = SharedEventLog::new(Default::default(), 0, keep_trace);
-    sockets::begin(plan.seed, plan.options.wire);
+    sockets::begin(plan.seed, &plan.options);
 
     let observer = Observer::new(event_log.clone());
     let set = StatefulSet::new(&plan, event_log.clone(), observer.clone());
