@@ -20,7 +20,7 @@ pub const ROOT: &str = "root";
 pub const USERS: [&str; 2] = ["ann", "bob"];
 pub const PASSWORDS: [&str; 2] = ["first secret", "second secret"];
 /// The prefix of generated values. No two requests put the same value with this prefix.
-pub(crate) const UNIQUE: &str = "unique-";
+pub const UNIQUE: &str = "unique-";
 /// The ID of a member that never exists.
 pub const NO_MEMBER: u64 = 7;
 const ROLES: [&str; 3] = ["ann's", "bob's", "third"];

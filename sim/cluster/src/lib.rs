@@ -2,7 +2,8 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `members` | the machines on which the shipped daemon runs |
+//! | `launcher` | the machines on which the shipped daemon runs |
+//! | `members` | the members of a cluster on those machines, and their supervisor |
 //! | `network` | what connects them |
 //! | `clients`, `caller` | who sends requests, and how each call enters the history |
 //! | `event_log`, `probes` | collect events and samples, and pass them to `sim/check` |
@@ -16,6 +17,7 @@
 pub mod caller;
 pub mod clients;
 pub mod event_log;
+pub mod launcher;
 pub mod members;
 pub mod network;
 pub mod owned;

@@ -1,6 +1,6 @@
 //! Prepares the simulated runtime for a run.
 
-use crate::members::host;
+use crate::launcher::logs::ProcessLogs;
 use crate::network::gateway;
 use detcd_env::Threshold;
 use madsim::Config;
@@ -39,8 +39,7 @@ pub fn runtime(plan: &Plan, limit: Duration) -> Runtime {
         let prepared = std::thread::Builder::new().spawn(gateway::prepare);
         prepared.expect("failed to spawn a thread").join().expect("the descriptors are valid");
 
-        tracing::subscriber::set_global_default(host::ProcessLogs)
-            .expect("subscriber is already set");
+        tracing::subscriber::set_global_default(ProcessLogs).expect("subscriber is already set");
     });
 
     let mut config = Config::default();

@@ -1,8 +1,8 @@
 //! Ends the faults on all members or on a quorum, depending on the plan's mode, and checks that the
 //! healed members recover. They are listed in `EventLog::healed_members`.
 
-use crate::memory_corruption;
-use crate::tasks::restore_latency;
+use crate::corruption::memory;
+use crate::{clocks, partitions};
 use detcd_proto::Error;
 use detcd_proto::etcdserverpb::HashKvRequest;
 use detcd_timeline::record::EventKind;
@@ -54,9 +54,8 @@ pub async fn heal(cluster: &Cluster) {
     if cluster.has_fault(|fault| matches!(fault, Fault::CorruptMemory { .. })) {
         let healed = cluster.endpoints();
         let until = event_log.now() + limit(&cluster.plan().options) + CORRUPTION_MAX;
-        wait_until(cluster, until, POLL_INTERVAL, || memory_corruption::is_over(cluster, &healed))
-            .await;
-        memory_corruption::report(cluster, &healed);
+        wait_until(cluster, until, POLL_INTERVAL, || memory::is_over(cluster, &healed)).await;
+        memory::report(cluster, &healed);
         event_log.mark_exercised(Guarantee::CorruptionContained);
     }
     require_eventually(cluster, "catch up", has_caught_up).await;
@@ -138,8 +137,8 @@ pub async fn wait_until_fault_free(cluster: &Cluster) {
     .await;
 }
 
-/// Ends the faults of the network, and of the members that must work from now on. The first call of
-/// a run chooses these members, and stores them in the event log as `healed_members`.
+/// Ends what the faults have left behind on the members that must work from now on. The first call
+/// of a run chooses these members, and stores them in the event log as `healed_members`.
 fn end_faults(cluster: &Cluster) {
     let event_log = cluster.event_log();
     let mode = cluster.plan().mode;
@@ -149,20 +148,10 @@ fn end_faults(cluster: &Cluster) {
     event_log.add_to_timeline(None, || EventKind::Healed);
     event_log.lock().healed_members.clone_from(&healed);
 
-    cluster.net().update_config(|config| config.packet_loss_rate = 0.0);
-    restore_latency(cluster);
     cluster.traffic_faults().clear();
-    match mode {
-        // Start from an intact network, and then lose the members outside the quorum for good.
-        Mode::Liveness if is_first => {
-            cluster.heal_links(&Vec::from_iter(0..cluster.slot_count()));
-            disconnect_unhealed(cluster, &healed);
-        }
-        // This mode tests a cluster in which some links stay cut.
-        Mode::Liveness => {}
-        Mode::Safety | Mode::Availability | Mode::CrashAndCorrupt => {
-            reconnect_and_resume_all(cluster)
-        }
+    resume_all(cluster);
+    if mode == Mode::Liveness && is_first {
+        disconnect_unhealed(cluster, &healed);
     }
     for member in &healed {
         cluster.heal_member(*member);
@@ -242,13 +231,10 @@ async fn compare_hashes(mut caller: Caller) {
     }
 }
 
-/// Frees all members from cuts and pauses, even those that were removed. The simulated transport
-/// accepts connections one at a time, so a connection whose first message never arrives would delay
-/// all others to the same member.
-fn reconnect_and_resume_all(cluster: &Cluster) {
-    let all: Vec<usize> = (0..cluster.slot_count()).collect();
-    cluster.heal_links(&all);
-    for member in all {
+/// Resumes all members, even those that were removed. madsim-tonic accepts connections one at a
+/// time, so a connection whose first message never arrives would delay all others to that member.
+fn resume_all(cluster: &Cluster) {
+    for member in 0..cluster.slot_count() {
         while cluster.is_paused(member) {
             cluster.resume(member);
         }
@@ -306,8 +292,12 @@ fn disconnect_unhealed(cluster: &Cluster, healed: &[usize]) {
         ));
         match outcome {
             0 => cluster.kill_and_hold(other, /* power_cut */ true),
-            1 => cluster.cut(&cluster.links_around(other, Direction::Both)),
-            _ => cluster.cut(&cluster.links_around(other, Direction::In)),
+            1 => partitions::isolate(cluster, other, Direction::Both).keep(),
+            _ => {
+                partitions::isolate(cluster, other, Direction::In).keep();
+                // With a fast clock, it campaigns more often than the healed members.
+                clocks::set_rate(cluster, other, *rng.pick(&[1000, 1000, 2000])).keep();
+            }
         }
     }
 }

@@ -71,6 +71,9 @@ pub struct Plan {
     /// The number of members that such a script may add.
     #[serde(skip)]
     pub spare_members: usize,
+    /// The options of each member, if such a script gives them different flags.
+    #[serde(skip)]
+    pub member_options: Vec<Options>,
 }
 
 impl Default for Plan {
@@ -95,6 +98,7 @@ impl Default for Plan {
             fuzzes_store: false,
             is_scripted: false,
             spare_members: 0,
+            member_options: Vec::new(),
         }
     }
 }

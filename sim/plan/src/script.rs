@@ -49,6 +49,15 @@ impl Plan {
         Plan { is_scripted: true, duration_ms, options, workload, ..Plan::default() }
     }
 
+    /// The options with which a member starts for the first time.
+    pub fn options_of(&self, member: usize) -> Options {
+        let mut options = self.member_options.get(member).unwrap_or(&self.options).clone();
+        if let Some(condition) = &self.condition {
+            options.election_ms = condition.election_ms(member, &options);
+        }
+        options
+    }
+
     /// Checks the plan of a scenario.
     ///
     /// # Errors
@@ -73,7 +82,7 @@ impl Plan {
     /// # Errors
     /// If a field is out of range, or the scenario lacks something that the fault needs.
     pub fn validate_scripted_fault(&self, fault: &Fault) -> Result<(), InvalidScript> {
-        bounds::check(fault, self.slots() as i64)?;
+        bounds::check(fault, self.replacement_slots().end as i64)?;
 
         let options = &self.options;
         let rule = match fault {

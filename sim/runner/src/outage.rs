@@ -11,11 +11,12 @@ use sim_check::history::calls::{Request, Response};
 use sim_check::history::rejections::NOT_SENT;
 use sim_cluster::caller::{Caller, Metadata};
 use sim_cluster::event_log::SharedEventLog;
-use sim_cluster::members::cluster::{self, Cluster, EPOCH};
+use sim_cluster::launcher::EPOCH;
+use sim_cluster::members::cluster::{self, Cluster};
 use sim_cluster::network::addresses::client_url;
 use sim_cluster::network::http;
 use sim_cluster::{clients, runtime};
-use sim_faults::tasks;
+use sim_faults::schedule;
 use sim_machine::time::MILLISECOND;
 use sim_machine::timer;
 use sim_plan::outage::Outage;
@@ -41,7 +42,7 @@ async fn simulate(Outage { plan, examined_at_ms, .. }: Outage) -> Examination {
     event_log.lock().phase_end = plan.duration_ms * MILLISECOND;
     clients::start(&cluster);
 
-    let faults = tasks::run_actions(&cluster, &plan.actions, 0, plan.duration_ms);
+    let faults = schedule::run_actions(&cluster, &plan.actions, 0, plan.duration_ms);
 
     // The tool's node exists from the start, so that faults can cut its links too.
     let tool = cluster.run_client(|caller| async move {

@@ -29,6 +29,12 @@ pub struct Error {
 }
 
 impl Error {
+    /// Whether this is one of etcd's errors, whichever gRPC code it came with.
+    #[doc(hidden)]
+    pub fn is(&self, error: detcd_proto::Error) -> bool {
+        detcd_proto::from_message(&self.message) == Some(error)
+    }
+
     pub(crate) fn timeout() -> Error {
         Error { code: Code::DeadlineExceeded, message: "context deadline exceeded".into() }
     }

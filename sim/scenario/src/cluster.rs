@@ -6,7 +6,7 @@ use futures::FutureExt;
 use futures::future::{AbortHandle, abortable};
 use sim_check::guarantee::Guarantee;
 use sim_cluster::members::cluster::Cluster as SimCluster;
-use sim_faults::scripted::Faults;
+use sim_faults::ongoing::Faults;
 use sim_machine::random::SimRng;
 use sim_plan::fault::trigger::TriggerEvent;
 use std::cell::{Cell, RefCell};

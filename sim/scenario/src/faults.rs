@@ -4,7 +4,7 @@ use crate::client::Client;
 use crate::cluster::{Cluster, Member};
 use crate::time::poll;
 use sim_cluster::members::waiting::agreed_leader;
-use sim_faults::scripted::Faults;
+use sim_faults::ongoing::Faults;
 use sim_plan::fault::describe::names;
 use sim_plan::fault::{Direction, Fault, Shape, Target};
 use std::rc::Rc;
@@ -164,6 +164,16 @@ impl Cluster {
         })
     }
 
+    /// Starts any reversible fault that a plan file can contain, and ignores its duration.
+    ///
+    /// # Panics
+    /// If a field is out of range, or the fault is a sequence of steps, such as `Fault::Flap`.
+    #[track_caller]
+    pub fn begin(&self, fault: Fault) -> ActiveFault {
+        self.validate(&fault);
+        ActiveFault { faults: self.faults.clone(), number: self.faults.begin(fault) }
+    }
+
     /// Starts any fault that a plan file can contain. It runs in the background for the duration
     /// given in its fields, and cannot be ended early.
     ///
@@ -209,12 +219,6 @@ impl Cluster {
             }
             condition.is_fault_free(*member)
         })
-    }
-
-    #[track_caller]
-    fn begin(&self, fault: Fault) -> ActiveFault {
-        self.validate(&fault);
-        ActiveFault { faults: self.faults.clone(), number: self.faults.begin(fault) }
     }
 
     #[track_caller]

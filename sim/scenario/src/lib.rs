@@ -67,7 +67,7 @@ pub mod plan {
 /// What `sim/runner` needs beyond the public API, to run a plan as a script.
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::post_heal::{run as run_check, run_labeled};
+    pub use crate::post_heal::run_labeled;
     pub use crate::rollback::check as check_rollback;
     pub use crate::run::{Script, run};
     pub use crate::script::check_history;

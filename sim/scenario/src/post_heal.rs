@@ -1,25 +1,12 @@
-//! Runs the checks that a plan names, and labels them, so that a reader of the timeline can tell
-//! their kills and cuts from the plan's faults.
+//! Labels the checks after healing, so that a reader of the timeline can tell their faults from
+//! those before.
 
 use detcd_timeline::record::EventKind;
 use sim_cluster::members::cluster::Cluster;
-use sim_plan::post_heal_check::PostHealCheck;
 
 /// The ID of the band that shows a check in the timeline. It must differ from the faults' IDs,
 /// which count from 0. Checks never overlap, so they share one ID.
 const BAND: usize = usize::MAX;
-
-/// Runs `work` if the plan includes the check, and otherwise returns the default.
-pub async fn run<T: Default>(
-    cluster: &Cluster,
-    check: PostHealCheck,
-    work: impl Future<Output = T>,
-) -> T {
-    if !cluster.plan().checks.contains(&check) {
-        return T::default();
-    }
-    run_labeled(cluster, check.name(), check.action(), work).await
-}
 
 /// Executes `work` under a label in the trace and the timeline, and counts it for the summary.
 pub async fn run_labeled<T>(

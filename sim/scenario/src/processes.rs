@@ -11,7 +11,7 @@ use sim_machine::disk::faults::DiskFaults;
 use std::path::Path;
 
 /// The fsynced contents of a disk at one moment, like a volume snapshot.
-pub struct DiskCopy(SimDisk);
+pub struct DiskCopy(pub(crate) SimDisk);
 
 /// # Processes
 impl Cluster {
@@ -158,9 +158,13 @@ impl Cluster {
     /// Like [`run_clone`](Self::run_clone), but at the address that the member has
     /// [left](Self::move_member), and with its original flags. The process modifies `copy`.
     pub async fn run_old_directory(&self, member: Member, copy: &DiskCopy) -> String {
-        let message = copies::run(&self.sim, member, &copy.0, CopyKind::OldDirectory).await;
-        copy.0.kill();
-        message
+        self.run_copy(member, copy, CopyKind::OldDirectory).await
+    }
+
+    /// Runs any kind of second process of a member on `copy`, which it modifies.
+    #[doc(hidden)]
+    pub async fn run_copy(&self, member: Member, copy: &DiskCopy, kind: CopyKind) -> String {
+        copies::run(&self.sim, member, &copy.0, kind).await
     }
 
     /// Makes a member reuse its last `count` request IDs, as it does after its VM is reverted to a
@@ -178,7 +182,7 @@ impl Cluster {
 
     /// Takes a member down, and tells the checkers not to count on its disk.
     #[track_caller]
-    fn lose_data(&self, member: Member, description: &str) {
+    pub(crate) fn lose_data(&self, member: Member, description: &str) {
         self.crash(member);
         self.sim.mark_log_corrupt(member);
 

@@ -12,7 +12,7 @@ use sim_cluster::members::supervisor;
 use sim_cluster::owned::AbortOnDrop;
 use sim_cluster::probes::{bounds, values};
 use sim_cluster::runtime;
-use sim_faults::repairs;
+use sim_faults::corruption::repairs;
 use sim_plan::Plan;
 use sim_report::isolation::take_panic;
 use std::cell::OnceCell;

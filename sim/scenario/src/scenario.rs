@@ -106,9 +106,10 @@ impl Scenario {
         if let Err(error) = self.plan.validate_for_script() {
             panic!("invalid scenario: {error}");
         }
+        self.plan.member_options = member_options;
 
         let result = sim_report::scenario::run_test(&self.plan, &|plan, keep_trace| {
-            run(plan, keep_trace, &|cluster| execute(cluster, &member_options, body).boxed_local())
+            run(plan, keep_trace, &|cluster| execute(cluster, body).boxed_local())
         });
         if let Err(failure) = result {
             panic!("{failure:#}");
@@ -130,14 +131,8 @@ impl Scenario {
 }
 
 /// Runs the script once, between startup and the final recovery.
-async fn execute(cluster: Cluster, member_options: &[Options], body: &Script<'_>) {
+async fn execute(cluster: Cluster, body: &Script<'_>) {
     let sim = &cluster.sim;
-    sim.event_log().lock().is_scripted = true;
-
-    // No member runs before the first `await`.
-    for (member, options) in member_options.iter().enumerate() {
-        sim.set_options(member, options.clone());
-    }
 
     // Created before the background load, so that it is `c0` in every trace.
     cluster.machine(DEFAULT_MACHINE);
@@ -152,5 +147,5 @@ async fn execute(cluster: Cluster, member_options: &[Options], body: &Script<'_>
     sim.event_log().line(format_args!("script ends"));
     cluster.disconnect().await;
     cluster.end_faults().await;
-    script::finish(sim).await;
+    script::finish(&cluster).await;
 }

@@ -39,7 +39,8 @@ pub async fn check_history(cluster: &Cluster) {
 }
 
 /// Requires the cluster to recover after the script, and checks its queues, disks and logs.
-pub(crate) async fn finish(cluster: &Cluster) {
+pub(crate) async fn finish(script: &crate::Cluster) {
+    let cluster = &script.sim;
     stop_load(cluster).await;
 
     // No recovery is possible if the script has destroyed a majority.
@@ -55,7 +56,7 @@ pub(crate) async fn finish(cluster: &Cluster) {
 
     if cluster.has_fault(|fault| matches!(fault, Fault::Rollback { .. })) {
         let action = "a disk is reverted to its earlier copy";
-        post_heal::run_labeled(cluster, "rollback", action, rollback::check(cluster)).await;
+        post_heal::run_labeled(cluster, "rollback", action, rollback::check(script)).await;
     }
 }
 

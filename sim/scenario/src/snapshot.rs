@@ -1,21 +1,14 @@
 //! Saving a snapshot, and restoring the whole cluster from it.
 
 use crate::client::{Client, Error};
-use crate::cluster::{Cluster, Member};
+use crate::cluster::Cluster;
 use crate::script;
-use detcd_env::MemDisk;
-use detcd_storage::{BackupFile, RestoreOptions};
 use sim_check::causes::Cause;
 use sim_check::history::History;
 use sim_cluster::clients::backups;
-use sim_cluster::event_log::images::{self, AnyError};
+use sim_cluster::event_log::images;
 use sim_cluster::members::cluster::id_of;
-use sim_cluster::network::addresses::peer_url;
-use sim_machine::directories::DATA_DIR;
-use sim_machine::disk::SimDisk;
-use sim_machine::disk::faults::DiskFaults;
-use sim_plan::settings::TOKEN;
-use std::path::Path;
+use sim_cluster::members::restore::restored_disk;
 use std::sync::Arc;
 
 /// A snapshot file, as written by `etcdctl snapshot save`.
@@ -76,7 +69,7 @@ impl Cluster {
         sim.event_log().restore(snapshot.history.clone(), ids);
         sim.event_log().lock().root_password.clone_from(&snapshot.root_password);
         for &voter in &voters {
-            let disk = restored_disk(snapshot, voter, &voters).await.expect("restore failed");
+            let disk = restored_disk(&snapshot.file, voter, &voters).await.expect("restore failed");
             sim.disk(voter).roll_back_to(&disk);
             sim.state(voter).log_corrupt = false;
             sim.state(voter).checkpoints_corrupt = false;
@@ -89,32 +82,4 @@ impl Cluster {
         self.heal().await;
         script::start_load(sim);
     }
-}
-
-/// A new disk with the data directory of `member` in a cluster of `voters`.
-async fn restored_disk(
-    snapshot: &Snapshot,
-    member: Member,
-    voters: &[Member],
-) -> Result<SimDisk, AnyError> {
-    let source = MemDisk::new();
-    let path = Path::new("/snapshot.db");
-    source.set_contents(path, snapshot.file.clone());
-    let file = BackupFile::open(&source, path, /* skip_hash */ false).await?;
-
-    let initial_cluster = voters.iter().map(|voter| (format!("m{voter}"), vec![peer_url(*voter)]));
-    let options = RestoreOptions {
-        name: format!("m{member}"),
-        initial_cluster: initial_cluster.collect(),
-        initial_cluster_token: TOKEN.into(),
-        initial_advertise_peer_urls: vec![peer_url(member)],
-        data_dir: DATA_DIR.into(),
-        wal_dir: None,
-        skip_hash_check: false,
-        bump_revision: None,
-    };
-
-    let disk = SimDisk::new(0, "restored", DiskFaults::none());
-    detcd_storage::restore(Arc::new(disk.clone()), &file, &options).await?;
-    Ok(disk)
 }

@@ -64,6 +64,8 @@ pub struct Ledger {
     /// The last time at which any cause was ongoing, or a link was recovering from a cut.
     pub last_fault_at: Nanos,
     items: Vec<Item>,
+    /// The number of calls of `hold` so far.
+    holds: u64,
     now: Nanos,
     voters: MemberSet,
     /// The member that was elected last, and whether it still leads.
@@ -85,6 +87,12 @@ pub struct Ledger {
     /// The links, as (sender, receiver), that were cut and have delivered nothing since. Repeated
     /// cuts prolong the retransmission backoff, which can then outlast the last cut's grace period.
     stalled_links: BTreeSet<(usize, usize)>,
+}
+
+/// A cause that [`Ledger::hold`] has recorded.
+pub struct Held {
+    /// An end in the far future that no other cause has.
+    until: Nanos,
 }
 
 /// An automatic leadership transfer that has not led to an election yet.
@@ -156,15 +164,16 @@ impl Ledger {
 
     /// Records a cause whose duration is not known yet. Unlike with `begin`, overlapping causes
     /// stay separate: each needs its own `release`.
-    pub fn hold(&mut self, cause: Cause, members: MemberSet) {
-        self.add_cause(cause, members, Nanos::MAX - self.now);
+    pub fn hold(&mut self, cause: Cause, members: MemberSet) -> Held {
+        self.holds += 1;
+        let until = Nanos::MAX - self.holds;
+        self.add_cause(cause, members, until - self.now);
+        Held { until }
     }
 
-    /// Ends one cause that `hold` has recorded, after a further `lasts`.
-    pub fn release(&mut self, cause: Cause, members: MemberSet, lasts: Nanos) {
-        // `hold` marks its items with an end time of `Nanos::MAX`.
-        let mut held = self.items.iter_mut().filter(|item| item.until == Some(Nanos::MAX));
-        let item = held.find(|item| item.cause == cause && item.members == members);
+    /// Ends a cause that `hold` has recorded, after a further `lasts`.
+    pub fn release(&mut self, Held { until }: Held, lasts: Nanos) {
+        let item = self.items.iter_mut().find(|item| item.until == Some(until));
         item.expect("the cause should be held").until = Some(self.now + lasts);
     }
 

@@ -68,6 +68,8 @@ pub struct Caller {
     until: Nanos,
     /// Set for the requests of a script. Other clients choose their metadata at random.
     scripted: Option<Metadata>,
+    /// Whether its owner checks the errors and latencies of its requests, instead of the checkers.
+    is_exempt: bool,
     channels: BTreeMap<usize, Channel>,
     /// Shared among the requests of a script's client.
     balancer: Arc<Mutex<Balancer>>,
@@ -116,6 +118,7 @@ impl Caller {
             timeout: Duration::from_millis(plan.workload.timeout_ms),
             until: cluster.phase_end(),
             scripted: None,
+            is_exempt: false,
             channels: BTreeMap::new(),
             balancer: Arc::default(),
             endpoints: None,
@@ -139,6 +142,7 @@ impl Caller {
         self.event_log().lock().scripted_requests += 1;
         Caller {
             scripted: Some(metadata),
+            is_exempt: self.cluster.plan().is_scripted,
             channels: [(member, self.channel(member))].into(),
             ..Caller::numbered(&self.cluster, self.client)
         }
@@ -149,6 +153,7 @@ impl Caller {
         self.event_log().lock().scripted_requests += 1;
         Caller {
             scripted: Some(metadata),
+            is_exempt: self.cluster.plan().is_scripted,
             balancer: self.balancer.clone(),
             endpoints: Some(endpoints.to_vec()),
             ..Caller::numbered(&self.cluster, self.client)
@@ -184,7 +189,12 @@ impl Caller {
     pub(crate) fn requiring_leader(&mut self, member: usize) -> Caller {
         let channels = [(member, self.channel(member))].into();
         let scripted = Some(Metadata { requires_leader: true, deadline: None });
-        Caller { channels, scripted, ..Caller::numbered(&self.cluster, self.client) }
+        Caller {
+            channels,
+            scripted,
+            is_exempt: true,
+            ..Caller::numbered(&self.cluster, self.client)
+        }
     }
 
     pub fn event_log(&self) -> &SharedEventLog {

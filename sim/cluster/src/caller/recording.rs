@@ -62,7 +62,7 @@ impl Caller {
                 first: committed,
                 last: committed,
             },
-            is_scripted: self.scripted.is_some(),
+            is_scripted: self.is_exempt,
             requires_leader: self.scripted.is_some_and(|metadata| metadata.requires_leader),
             ..Context::default()
         }

@@ -10,6 +10,7 @@ use detcd_proto::etcdserverpb::MemberRemoveRequest;
 use sim_check::generator::{NO_MEMBER, PASSWORDS, USERS, set_up_shared_roles, set_up_users};
 use sim_check::history::calls::{Request, Response};
 use sim_check::history::rejections::rejection;
+use sim_machine::disk::Stalled;
 use sim_plan::fault::Fault;
 use std::time::Duration;
 
@@ -64,7 +65,7 @@ async fn enable_authentication(caller: &mut Caller) {
     let lagging = caller.random_member();
     for request in set_up_users() {
         if matches!(request, Request::AuthEnable(_)) && caller.rng.chance(500) {
-            caller.cluster.stall_syncs(lagging, LAG);
+            caller.cluster.undo_after(LAG, caller.cluster.stall_disk(lagging, Stalled::Device));
         }
         if !call_until_decided(caller, request).await {
             return;

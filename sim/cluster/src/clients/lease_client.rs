@@ -10,6 +10,7 @@ use detcd_proto::etcdserverpb::{
 use sim_check::history::Context;
 use sim_check::history::calls::{Request, Response};
 use sim_check::history::requests;
+use sim_machine::disk::Stalled;
 use sim_plan::fault::Target;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -90,7 +91,9 @@ async fn hold(caller: &mut Caller) {
 /// both late, and still proposes the expiry of the old lease, which must not affect the new one.
 async fn replace_at_expiry(caller: &mut Caller, member: usize, id: i64) {
     if caller.pause(930..=980).await {
-        caller.cluster.stall_syncs(caller.cluster.resolve(Target::Leader), APPLY_DELAY);
+        let cluster = &caller.cluster;
+        let leader = cluster.resolve(Target::Leader);
+        cluster.undo_after(APPLY_DELAY, cluster.stall_disk(leader, Stalled::Device));
 
         let grant = Request::LeaseGrant(LeaseGrantRequest { id, ttl: 1 });
         let put = put_with_lease(caller, id);

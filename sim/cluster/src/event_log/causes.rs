@@ -18,6 +18,7 @@ impl SharedEventLog {
     pub(crate) fn prepare(&self, plan: &Plan) {
         let mut event_log = self.lock();
         event_log.history.limits = sim_check::history::Limits::of(&plan.options);
+        event_log.is_scripted = plan.is_scripted;
         let slots = plan.replacement_slots().end;
         event_log.ledger = Ledger::new(Timing::of(plan), plan.options.members, slots);
 

@@ -8,17 +8,17 @@ mod scripted;
 use super::process::{Slot, SlotState};
 use super::work;
 use crate::event_log::{EventLog, SharedEventLog};
+use crate::launcher::Machine;
 use crate::network::addresses::peer_address;
 use crate::network::host_names::peer_urls;
 use crate::network::resets::TrafficFaults;
 use crate::network::sockets;
-use crate::owned::AbortOnDrop;
+use crate::owned::{AbortOnDrop, Undo};
 use detcd_env::ProcessSignal;
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_env::log::Condition;
 use detcd_server::Handle as ServerHandle;
 use detcd_state::membership::member_id;
-use detcd_timeline::record::{EventKind, ExitCause, LostWrites};
+use detcd_timeline::record::{EventKind, ExitCause};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use links::Cuts;
@@ -31,8 +31,8 @@ use sim_check::invariants::raft::MemberSet;
 use sim_check::invariants::responsive;
 use sim_check::invariants::responsive::Step;
 use sim_machine::clock::{SimClock, TRUE_RATE};
-use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::{DiskCounters, DiskFaults};
+use sim_machine::disk::{SimDisk, Stalled};
 use sim_machine::time::{MILLISECOND, Nanos};
 use sim_plan::Plan;
 use sim_plan::fault::{Fault, Target};
@@ -42,16 +42,17 @@ use sim_settings::Start;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 pub use super::process::{Stop, StopKind};
+pub use links::Link;
 
-/// The wall-clock time at which every run begins.
-pub const EPOCH: Duration = Duration::from_secs(1_700_000_000);
+/// The number of the first machine that is not a member. No member has an address this high.
+const FIRST_SPARE_MACHINE: usize = 100;
 
 /// The ID of a member, as the server computes it.
 pub fn id_of(options: &Options, member: usize) -> u64 {
@@ -61,39 +62,6 @@ pub fn id_of(options: &Options, member: usize) -> u64 {
 /// Maps the ID of each initial member to its slot, which is its index in the simulator.
 pub fn ids(options: &Options) -> BTreeMap<u64, usize> {
     (0..options.members).map(|member| (id_of(options, member), member)).collect()
-}
-
-struct Member {
-    node: NodeId,
-    slot: Slot,
-}
-
-impl Member {
-    /// Creates the node of a member. Each start of the node runs a new process.
-    fn start(runtime: &Handle, slot: Slot) -> Member {
-        let member = slot.member;
-        // The lowest slots run the old build. Spare slots run no process until `start_added`.
-        slot.state().is_old = member < slot.plan.options.old_members;
-        slot.state().is_added = member < slot.plan.options.members;
-
-        let mut options = slot.plan.options.clone();
-        if let Some(condition) = &slot.plan.condition {
-            options.election_ms = condition.election_ms(member, &options);
-        }
-        let options = Arc::new(options);
-        slot.state().options = options.clone();
-        slot.state().next_options = options;
-        slot.report_crashes();
-
-        let process = slot.clone();
-        let node = runtime
-            .create_node()
-            .name(format!("m{member}"))
-            .ip(peer_address(member).ip())
-            .init(move || process.clone().run())
-            .build();
-        Member { node: node.id(), slot }
-    }
 }
 
 /// All members and links of a run. Clones refer to the same cluster.
@@ -107,14 +75,15 @@ struct Inner {
     /// A node that is never paused. Its tasks resume blocked members.
     devices: NodeHandle,
     net: Arc<NetSim>,
-    plan: Plan,
+    plan: Arc<Plan>,
     event_log: SharedEventLog,
-    members: Vec<Member>,
+    members: Vec<Slot>,
     clients: Mutex<Vec<NodeId>>,
     /// The number of callers so far.
     callers: AtomicU64,
-    /// The number of processes that were started on copies of disks.
-    copies: AtomicU64,
+    spare_machines: AtomicUsize,
+    /// Set when the run ends. No fault is undone after that.
+    is_over: AtomicBool,
     /// The tasks of clients, for which the run waits before it ends.
     tasks: Mutex<Vec<JoinHandle<()>>>,
     /// The faults that a scenario has injected so far.
@@ -150,25 +119,31 @@ impl Cluster {
 
         let (stops, stopped) = mpsc::unbounded_channel();
         let traffic_faults = TrafficFaults::default();
+        let plan = Arc::new(plan.clone());
         let mut members = Vec::new();
         for member in 0..plan.replacement_slots().end {
-            let clock = new_clock(plan, member);
-            let label = format!("disk/{member}");
-            let disk = SimDisk::new(plan.seed, &label, healthy_disk(&plan.options));
+            let machine = Machine::new(member, plan.seed, healthy_disk(&plan.options), event_log);
+            machine.clock.set_rate(plan.options.clock_rate(member) * (TRUE_RATE / 1000));
             let slot = Slot {
                 member,
                 plan: plan.clone(),
                 event_log: event_log.clone(),
-                disk,
-                clock,
+                machine,
                 state: Arc::default(),
                 stops: stops.clone(),
                 traffic_faults: traffic_faults.clone(),
-                outputs: Default::default(),
             };
-            members.push(Member::start(&runtime, slot));
+
+            // The lowest slots run the old build. Spare slots run no process until `start_added`.
+            slot.state().is_old = member < plan.options.old_members;
+            slot.state().is_added = member < plan.options.members;
+            let options = Arc::new(plan.options_of(member));
+            slot.state().options = options.clone();
+            slot.state().next_options = options;
+            slot.report_crashes();
+            members.push(slot);
         }
-        event_log.set_clocks(members.iter().map(|member| member.slot.clock.clone()).collect());
+        event_log.set_clocks(members.iter().map(|slot| slot.machine.clock.clone()).collect());
 
         let devices = runtime.create_node().name("devices").build();
         let inner = Inner {
@@ -180,7 +155,8 @@ impl Cluster {
             members,
             clients: Mutex::default(),
             callers: AtomicU64::new(0),
-            copies: AtomicU64::new(0),
+            spare_machines: AtomicUsize::new(0),
+            is_over: AtomicBool::new(false),
             tasks: Mutex::default(),
             scripted_faults: Mutex::default(),
             cuts: Mutex::default(),
@@ -189,6 +165,9 @@ impl Cluster {
         };
         let cluster = Cluster { inner: Arc::new(inner) };
         cluster.block_for_work();
+        for slot in &cluster.inner.members {
+            slot.launch();
+        }
         (cluster, stopped)
     }
 
@@ -214,7 +193,7 @@ impl Cluster {
 
     /// Fails the run if it is the member, and not the simulator, that blocks on the member's disk.
     fn check_blocking_call(&self, member: usize) {
-        if madsim::plugin::node() == self.inner.members[member].node {
+        if madsim::plugin::node() == self.machine(member).node {
             let text = format!("m{member} blocks on its disk, which stops probes and heartbeats");
             self.event_log().fail(Guarantee::Responsive, text);
         }
@@ -235,7 +214,7 @@ impl Cluster {
     /// often enough. Returns the time at which the work is done.
     fn charge_work(&self, member: usize, records: u64) -> Instant {
         // The simulator itself reads the state of members too; that takes no time.
-        if madsim::plugin::node() != self.inner.members[member].node {
+        if madsim::plugin::node() != self.machine(member).node {
             return Instant::now();
         }
 
@@ -293,21 +272,7 @@ impl Cluster {
             return;
         }
         drop(state);
-        self.restart_node(member);
-    }
-
-    /// Starts a new process on the member's node. A scenario also notes where its log output
-    /// begins.
-    fn restart_node(&self, member: usize) {
-        if self.plan().is_scripted {
-            let [log, _audit_log] = self.logs(member);
-            self.state(member).log_start = log.len();
-        }
-
-        let node = self.inner.members[member].node;
-        // A restart without a kill leaves the address in use.
-        self.inner.runtime.kill(node);
-        self.inner.runtime.restart(node);
+        self.inner.members[member].launch();
     }
 
     /// Whether this slot is for a member that joins later, not for an initial member.
@@ -337,9 +302,11 @@ impl Cluster {
         self.inner.callers.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Allocates the number of a new copy of a member.
-    pub(super) fn next_copy(&self) -> usize {
-        self.inner.copies.fetch_add(1, Ordering::Relaxed) as usize
+    /// A new machine with an empty disk, for a process that is not a member of this cluster.
+    pub fn spare_machine(&self) -> Machine {
+        let number =
+            FIRST_SPARE_MACHINE + self.inner.spare_machines.fetch_add(1, Ordering::Relaxed);
+        Machine::new(number, self.plan().seed, DiskFaults::none(), self.event_log())
     }
 
     /// Registers a task of a client, for which the run waits before it ends.
@@ -376,30 +343,55 @@ impl Cluster {
         self.event_log().reach("member moved");
     }
 
-    /// Records a fault in the ledger of causes, so that the checkers accept its effects. It lasts
-    /// for `for_ms`, or until the phase ends.
-    pub fn tolerate(&self, cause: Cause, members: MemberSet, for_ms: u64) {
-        self.event_log().add_cause_for(cause, members, self.within_phase(for_ms));
+    /// An [`Undo`] that runs `undo`, unless the run has ended or a guarantee was violated.
+    pub fn undo(&self, undo: impl FnOnce(&Cluster) + Send + 'static) -> Undo {
+        let cluster = self.clone();
+        Undo::new(move || {
+            let is_over = cluster.inner.is_over.load(Ordering::Relaxed);
+            if !is_over && !cluster.event_log().has_violation() {
+                undo(&cluster);
+            }
+        })
     }
 
-    /// `ms` milliseconds, or the rest of the phase if that is shorter.
-    pub fn within_phase(&self, ms: u64) -> Duration {
-        let left = self.phase_end().saturating_sub(self.event_log().now());
-        Duration::from_nanos(left.min(ms * MILLISECOND))
+    /// Records a fault in the ledger of causes, so that the checkers accept its effects. The cause
+    /// ends `in_flight` after it is undone, when the last affected packet or fsync has completed.
+    pub fn tolerate(&self, cause: Cause, members: MemberSet, in_flight: Duration) -> Undo {
+        let held = self.event_log().lock_ledger().ledger.hold(cause, members);
+        self.undo(move |cluster| {
+            cluster.event_log().lock_ledger().ledger.release(held, in_flight.as_nanos() as Nanos);
+        })
     }
 
-    /// Stalls a member's fsyncs for `time`.
-    pub fn stall_syncs(&self, member: usize, time: Duration) {
-        self.disk(member).stall(time);
-        self.event_log().add_cause_for(Cause::StalledSyncs, 1 << member, time);
+    /// Makes some operations of a member's disk hang, even across its restarts.
+    pub fn stall_disk(&self, member: usize, stalled: Stalled) -> Undo {
+        let cause = match stalled {
+            Stalled::Device | Stalled::Everything => Cause::StalledSyncs,
+            Stalled::DataSyncs => Cause::BadDisk,
+            Stalled::Reads => Cause::StalledReads,
+        };
+        let stall = self.disk(member).stall(stalled);
+        Undo::new(move || drop(stall)).and(self.tolerate(cause, 1 << member, Duration::ZERO))
+    }
+
+    /// Ends a fault after `time`, in the background.
+    pub fn undo_after(&self, time: Duration, undo: Undo) {
+        self.inner.devices.spawn(async move {
+            tokio::time::sleep(time).await;
+            drop(undo);
+        });
+    }
+
+    pub fn machine(&self, member: usize) -> &Machine {
+        &self.inner.members[member].machine
     }
 
     pub fn disk(&self, member: usize) -> &SimDisk {
-        &self.inner.members[member].slot.disk
+        &self.machine(member).disk
     }
 
     pub fn clock(&self, member: usize) -> &SimClock {
-        &self.inner.members[member].slot.clock
+        &self.machine(member).clock
     }
 
     /// The server of a member, if it is up.
@@ -416,7 +408,7 @@ impl Cluster {
         work: impl FnOnce(ServerHandle) -> F,
     ) -> Option<BoxFuture<'static, Option<T>>> {
         let work = work(self.server(member)?);
-        let node = self.inner.runtime.get_node(self.inner.members[member].node)?;
+        let node = self.inner.runtime.get_node(self.machine(member).node)?;
 
         let (reply, response) = oneshot::channel();
         let task = AbortOnDrop(node.spawn(async move {
@@ -432,7 +424,7 @@ impl Cluster {
 
     /// Locks what the simulator tracks about a member across its restarts.
     pub fn state(&self, member: usize) -> MutexGuard<'_, SlotState> {
-        self.inner.members[member].slot.state()
+        self.inner.members[member].state()
     }
 
     /// Resolves a target to a member in the current cluster state.
@@ -486,7 +478,7 @@ impl Cluster {
         let view = self.inner.event_log.lock().members[member].clone();
         self.state(member).holds += 1;
         // A process that has already exited by itself does not count as crashed.
-        if view.up && !self.state(member).has_exited {
+        if view.up && self.machine(member).exit().is_none() {
             self.event_log().add_cause(Cause::Crash, 1 << member);
         }
         if view.up && view.is_leader && power_cut {
@@ -496,30 +488,34 @@ impl Cluster {
             }
         }
 
-        let disk = self.disk(member);
-        self.inner.runtime.kill(self.inner.members[member].node);
+        let machine = self.machine(member);
         let loss = if power_cut {
-            let lost = cut_power(disk);
+            let lost = machine.cut_power();
             if lost.torn > 0 {
                 self.inner.event_log.reach("crash with a write in flight");
             }
             // Check that the checkpoint which survives the power cut can be loaded.
             if self.state(member).has_started {
-                crate::event_log::images::read_back(self.event_log(), member, disk);
+                crate::event_log::images::read_back(self.event_log(), member, &machine.disk);
             }
             ExitCause::PowerCut(lost)
         } else {
-            disk.kill();
+            machine.kill();
             ExitCause::Killed
         };
 
         let mut state = self.state(member);
         state.server = None;
-        state.kill = None;
         state.is_terminated = false;
         state.pauses = 0;
         drop(state);
         self.inner.event_log.record_exit(member, loss);
+    }
+
+    /// Like `kill_and_hold`, until the result is dropped.
+    pub fn hold_down(&self, member: usize, power_cut: bool) -> Undo {
+        self.kill_and_hold(member, power_cut);
+        self.undo(move |cluster| cluster.release(member))
     }
 
     /// Undoes one `kill_and_hold`. After the last one the process starts again.
@@ -531,20 +527,19 @@ impl Cluster {
         drop(state);
 
         if was_last_hold && !self.inner.event_log.lock().members[member].is_retired {
-            self.restart_node(member);
+            self.inner.members[member].launch();
         }
     }
 
     /// Sends a signal to the process of a member, if there is one. Any signal but SIGHUP begins a
     /// shutdown, which is recorded for the checkers.
     pub fn signal(&self, member: usize, signal: ProcessSignal) {
-        let mut state = self.state(member);
-        let Some(sender) = &state.kill else { return };
-        let is_delivered = sender.try_send(signal).is_ok();
+        let is_delivered = self.machine(member).signal(signal);
         if !is_delivered || signal == ProcessSignal::Hangup {
             return;
         }
 
+        let mut state = self.state(member);
         // A second signal terminates the process immediately.
         if state.is_terminated {
             self.event_log().add_cause(Cause::BrokenConnections, 1 << member);
@@ -553,21 +548,14 @@ impl Cluster {
         self.event_log().begin(Cause::Stopping, 1 << member);
     }
 
-    /// Makes the outputs of a member's logs fail, block or work.
-    pub fn set_logs(&self, member: usize, condition: Condition) {
-        for output in &self.inner.members[member].slot.outputs {
-            output.set(condition);
-        }
-    }
-
     /// Returns a member's log and audit log output across all restarts.
     pub fn logs(&self, member: usize) -> [String; 2] {
-        self.inner.members[member].slot.outputs.each_ref().map(|output| output.text())
+        self.machine(member).outputs.each_ref().map(|output| output.text())
     }
 
     /// How the next process of a member is started.
     pub fn start_of(&self, member: usize) -> Start {
-        self.inner.members[member].slot.start(self.boots(member) + 1)
+        self.inner.members[member].start()
     }
 
     /// Resets the connections that a member serves.
@@ -592,7 +580,7 @@ impl Cluster {
         state.pauses += 1;
         if state.pauses == 1 {
             self.inner.event_log.add_to_timeline(Some(member), || EventKind::Paused);
-            self.inner.runtime.pause(self.inner.members[member].node);
+            self.inner.runtime.pause(self.machine(member).node);
         }
     }
 
@@ -605,7 +593,7 @@ impl Cluster {
         if left == 0 {
             self.event_log().end(Cause::Paused, 1 << member);
             self.inner.event_log.add_to_timeline(Some(member), || EventKind::Resumed);
-            self.inner.runtime.resume(self.inner.members[member].node);
+            self.inner.runtime.resume(self.machine(member).node);
         }
     }
 
@@ -632,14 +620,6 @@ impl Cluster {
         self.state(member).down_ms
     }
 
-    /// Removes all faults from a disk and gives it its usual speed.
-    pub fn heal_disk(&self, member: usize) {
-        let usual = healthy_disk(&self.inner.plan.options);
-        self.disk(member).set_faults(|faults| *faults = usual);
-        self.event_log().end(Cause::BadDisk, 1 << member);
-        self.event_log().end(Cause::FullDisk, 1 << member);
-    }
-
     /// Whether a disk fault since the start of the process explains why it stopped.
     pub fn is_tolerated(&self, stop: &Stop) -> bool {
         let member = stop.member;
@@ -651,7 +631,7 @@ impl Cluster {
 
     /// How often the member's process has been started.
     pub fn boots(&self, member: usize) -> u64 {
-        self.state(member).boots
+        self.state(member).boot
     }
 
     /// The nodes of all clients.
@@ -659,16 +639,10 @@ impl Cluster {
         self.inner.clients.lock().clone()
     }
 
-    /// Ends all faults of a member: it runs, and its disk and its clock work as usual.
+    /// Ends the effects of faults that outlast the faults themselves, so that the member runs.
     pub fn heal_member(&self, member: usize) {
-        self.heal_disk(member);
         self.disk(member).disarm_crash();
         self.clock(member).set_rate(TRUE_RATE);
-        self.event_log().end(Cause::BadClock, 1 << member);
-        while self.state(member).pauses > 0 {
-            self.resume(member);
-        }
-        self.set_logs(member, Condition::Working);
 
         // A process that a disk fault has hit needs a restart. The hold is released below.
         let reason = self.server(member).and_then(|server| server.lifecycle.stop_reason());
@@ -681,7 +655,7 @@ impl Cluster {
             let kind = StopKind::from(&reason);
             let reason = format!("{reason:?}");
             self.set_down_ms(member, 0);
-            let stops = &self.inner.members[member].slot.stops;
+            let stops = &self.inner.members[member].stops;
             let _over = stops.send(Stop { member, boot, kind, reason, at_start: false });
         }
 
@@ -694,9 +668,10 @@ impl Cluster {
 
     /// Ends all processes, so that nothing outlives the run.
     pub fn kill_all(&self) {
+        self.inner.is_over.store(true, Ordering::Relaxed);
         for member in &self.inner.members {
-            self.inner.runtime.kill(member.node);
-            member.slot.state().server = None;
+            member.machine.kill();
+            member.state().server = None;
         }
         for client in self.client_nodes() {
             self.inner.runtime.kill(client);
@@ -708,7 +683,7 @@ impl Cluster {
         let tasks = self.inner.runtime.metrics().num_tasks_by_node();
         for (number, member) in self.inner.members.iter().enumerate() {
             let count = tasks.get(&format!("m{number}")).copied().unwrap_or(0);
-            member.slot.state().tasks = count;
+            member.state().tasks = count;
         }
     }
 
@@ -718,31 +693,11 @@ impl Cluster {
     }
 }
 
-/// The clock of a member, with the rate of the plan.
-fn new_clock(plan: &Plan, member: usize) -> SimClock {
-    let clock = SimClock::new(EPOCH);
-    clock.set_rate(plan.options.clock_rate(member) * (TRUE_RATE / 1000));
-    clock
-}
-
 /// The number of disk faults that may cause a member to exit. A full disk or a temporary read error
 /// may prevent startup, but neither stops a running member.
 fn fatal_faults(counters: DiskCounters, at_start: bool) -> u64 {
     let startup = if at_start { counters.full + counters.temporary_read_errors } else { 0 };
     counters.failed_writes + counters.failed_syncs + startup + counters.misdirected
-}
-
-/// Cuts the power of a disk, and returns what was lost.
-fn cut_power(disk: &SimDisk) -> LostWrites {
-    let changes = disk.unsynced_changes();
-    let before = disk.counters();
-    disk.power_cut();
-    let after = disk.counters();
-    LostWrites {
-        changes,
-        torn: after.torn_writes - before.torn_writes,
-        names: after.lost_name_changes - before.lost_name_changes,
-    }
 }
 
 /// A healthy disk with the plan's latency.

@@ -2,8 +2,8 @@
 
 pub mod cluster;
 pub mod copies;
-pub mod host;
 pub mod process;
+pub mod restore;
 pub mod supervisor;
 pub mod waiting;
 pub mod work;

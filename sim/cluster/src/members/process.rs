@@ -1,27 +1,23 @@
 //! The processes of one member: how each is started, and how its exit is checked.
 
-use super::host::Machine;
 use super::work::Worker;
 use crate::event_log::SharedEventLog;
-use crate::network::addresses::client_url;
-use crate::network::addresses::{SECOND_PEER_PORT, peer_address, second_peer_url};
-use crate::network::host_names;
-use crate::network::host_names::{peer_ports, peer_urls};
+use crate::launcher::{Exit, Launch, Machine, Observer};
+use crate::network::addresses::{SECOND_PEER_PORT, client_url, peer_address, second_peer_url};
+use crate::network::host_names::{self, peer_ports, peer_urls};
 use crate::network::resets::{ResettablePeer, TrafficFaults};
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_env::log::MemOutput;
-use detcd_env::{Env, ProcessSignal};
-use detcd_server::{Handle as ServerHandle, StartError, StopReason};
+use detcd_env::recorder::Recorder;
+use detcd_proto::HttpService;
+use detcd_server::{Handle as ServerHandle, Server, StartError, StopReason};
 use detcd_state::apply::operations::FEATURE_VERSION;
 use detcd_storage::LOST_ENTRIES;
 use detcd_timeline::record::EventKind;
 use sim_check::causes::Cause;
 use sim_check::guarantee::Guarantee;
-use sim_machine::clock::SimClock;
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskCounters;
 use sim_machine::random::SimRng;
-use sim_machine::secrets::SimSecrets;
 use sim_machine::time::{MILLISECOND, Nanos};
 use sim_plan::Plan;
 use sim_plan::options::Options;
@@ -34,15 +30,12 @@ use tokio::sync::mpsc;
 #[derive(Clone)]
 pub(super) struct Slot {
     pub(super) member: usize,
-    pub(super) plan: Plan,
+    pub(super) plan: Arc<Plan>,
     pub(super) event_log: SharedEventLog,
-    pub(super) disk: SimDisk,
-    pub(super) clock: SimClock,
+    pub(super) machine: Machine,
     pub(super) state: Arc<Mutex<SlotState>>,
     pub(super) stops: mpsc::UnboundedSender<Stop>,
     pub(super) traffic_faults: TrafficFaults,
-    /// The outputs of the member's log (first) and audit log (second).
-    pub(super) outputs: [MemOutput; 2],
 }
 
 /// What the simulator tracks about a member across its restarts.
@@ -51,8 +44,8 @@ pub struct SlotState {
     /// The member is an initial member or was added since, so its process may run.
     pub(super) is_added: bool,
     pub(super) server: Option<ServerHandle>,
-    /// How often the process has been started.
-    pub(super) boots: u64,
+    /// Which start of the member the latest process is, counted from 1.
+    pub(super) boot: u64,
     /// The counters of the disk when the process began.
     pub(super) counters: DiskCounters,
     /// The number of active faults that keep the process from restarting.
@@ -78,12 +71,8 @@ pub struct SlotState {
     pub(crate) worker: Worker,
     /// Whether the next process runs the older build.
     pub is_old: bool,
-    /// Sends signals to its process.
-    pub(super) kill: Option<mpsc::Sender<ProcessSignal>>,
     /// Whether the process has received a shutdown signal.
     pub is_terminated: bool,
-    /// Whether the last process exited on its own.
-    pub has_exited: bool,
     /// Why the current process's server failed to start, if it did.
     start_error: Option<StopKind>,
     /// Whether that error is a safety refusal, after which a supervisor must not restart it.
@@ -181,8 +170,8 @@ impl Slot {
         let state = self.state.clone();
         let event_log = self.event_log.clone();
 
-        self.disk.on_crash(move || {
-            let boot = state.lock().boots;
+        self.machine.disk.on_crash(move || {
+            let boot = state.lock().boot;
             event_log.reach("crash at a disk operation");
             event_log.add_cause(Cause::Crash, 1 << member);
             let reason = "the power failed at a disk operation".to_string();
@@ -192,8 +181,9 @@ impl Slot {
         });
     }
 
-    /// The settings for start number `boot` of this member.
-    pub(super) fn start(&self, boot: u64) -> Start {
+    /// The settings for the next start of this member.
+    pub(super) fn start(&self) -> Start {
+        let boot = self.machine.boots() + 1;
         let options = &self.state().options.clone();
         let member = self.member;
 
@@ -249,80 +239,66 @@ impl Slot {
         peer_urls(&self.plan.options, peer)
     }
 
-    /// The machine for start number `boot`, with the member's disk, clock and log outputs.
-    fn machine(&self, boot: u64) -> Machine {
-        // A process gets a new seed at every start, as the daemon does.
-        let seed = SimRng::new(self.plan.seed, &format!("member/{}/{boot}", self.member)).next();
-        let env = Env {
-            clock: Arc::new(self.clock.clone()),
-            disk: Arc::new(self.disk.clone()),
-            seed,
-            secrets: Arc::new(SimSecrets::new(!seed)),
-            recorder: self.event_log.recorder(self.member, self.disk.clone(), seed),
-        };
+    /// Starts a process of the member, unless it has not been added to the cluster yet.
+    pub(super) fn launch(&self) {
+        if !self.state().is_added {
+            return;
+        }
 
-        let options = self.state().options.clone();
-        self.event_log.lock().members[self.member].election_timeout =
-            options.election_ms * MILLISECOND;
+        let mut state = self.state();
+        let options = state.next_options.clone();
+        let is_old = state.is_old;
+        state.options = options.clone();
+        state.boot += 1;
+        state.start_error = None;
+        state.has_refused_to_start = false;
+        state.counters = self.machine.disk.counters();
+        if self.plan.is_scripted {
+            state.log_start = self.machine.outputs[0].text().len();
+        }
+        drop(state);
 
-        let mut machine = Machine::new(self.member, &options, env, self.event_log.clone());
-        machine.is_old = self.state().is_old;
-        machine.outputs = self.outputs.clone();
+        let version = if is_old { options.old_feature_version } else { FEATURE_VERSION };
+        self.event_log.started(self.member, version);
+        let mut event_log = self.event_log.lock();
+        event_log.members[self.member].window.configure(&options);
+        event_log.members[self.member].election_timeout = options.election_ms * MILLISECOND;
+        drop(event_log);
 
-        let slot = self.clone();
-        machine.on_start_error = Box::new(move |error| {
-            use StartError::{Config, Halted, OtherCluster, Removed, SeveralClusters};
-            let mut state = slot.state();
-            state.start_error = Some(error.into());
-            state.has_refused_to_start = matches!(
-                error,
-                Config(_) | Halted(_) | OtherCluster(_) | Removed(_) | SeveralClusters(_)
-            );
-        });
+        let observer = Box::new(self.clone());
+        self.machine.launch(Launch { is_old, observer, ..Launch::new(options, &self.start()) });
+    }
+}
 
-        let slot = self.clone();
-        machine.serve_peers = Box::new(move |server| {
-            slot.state().has_started = true;
-            slot.state().server = Some(server.handle());
-            let event_log = slot.event_log.clone();
-            let traffic_faults = slot.traffic_faults.clone();
-            let service = ResettablePeer::new(server, event_log, slot.member, traffic_faults);
-            host_names::serve(&slot.plan.options, slot.member, slot.state().peer_port(), service)
-        });
-        machine
+impl Observer for Slot {
+    fn recorder(&self, seed: u64) -> Arc<dyn Recorder> {
+        self.event_log.recorder(self.member, self.machine.disk.clone(), seed)
     }
 
-    /// Runs one process of the member, from its command line to its exit. Does nothing if the
-    /// member has not been added to the cluster yet.
-    pub(super) async fn run(self) {
-        let options = &self.state().next_options.clone();
-        let boot = {
-            let mut state = self.state();
-            if !state.is_added {
-                return;
-            }
-            state.options = options.clone();
-            state.boots += 1;
-            state.has_exited = false;
-            state.start_error = None;
-            state.has_refused_to_start = false;
-            state.counters = self.disk.counters();
-            state.boots
-        };
+    fn started(&self, server: &Server) {
+        self.state().has_started = true;
+        self.state().server = Some(server.handle());
+    }
 
-        let machine = self.machine(boot);
-        self.state().kill = Some(machine.kill.clone());
-        let version = if machine.is_old { options.old_feature_version } else { FEATURE_VERSION };
-        self.event_log.started(self.member, version);
-        self.event_log.lock().members[self.member].window.configure(options);
+    fn peer_service(&self, server: &Server) -> Option<HttpService> {
+        let faults = self.traffic_faults.clone();
+        let service = ResettablePeer::new(server, self.event_log.clone(), self.member, faults);
+        Some(host_names::serve(&self.plan.options, self.member, self.state().peer_port(), service))
+    }
 
-        let (code, last_line) = machine.run(sim_settings::flags(options, &self.start(boot))).await;
-        self.state().has_exited = true;
-        self.report_exit(boot, code, &last_line);
+    fn start_failed(&self, error: &StartError) {
+        use StartError::{Config, Halted, OtherCluster, Removed, SeveralClusters};
+        let mut state = self.state();
+        state.start_error = Some(error.into());
+        state.has_refused_to_start = matches!(
+            error,
+            Config(_) | Halted(_) | OtherCluster(_) | Removed(_) | SeveralClusters(_)
+        );
     }
 
     /// Checks the exit code and the last line on standard error, and tells the supervisor.
-    fn report_exit(&self, boot: u64, code: u8, last_line: &str) {
+    fn exited(&self, &Exit { code, ref last_line }: &Exit) {
+        let boot = self.state().boot;
         let member = self.member;
         // `None` if the server never started, and `Some(None)` if it gave no reason for its stop.
         let stopped = self.state().server.as_ref().map(|server| server.lifecycle.stop_reason());

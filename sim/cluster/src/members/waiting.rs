@@ -1,8 +1,6 @@
 //! Waits for cluster conditions, with a timeout.
 
 use super::cluster::Cluster;
-use detcd_proto::Error;
-use detcd_server::Handle;
 use sim_machine::time::{MILLISECOND, Nanos};
 use sim_plan::options::Options;
 use std::time::Duration;
@@ -52,17 +50,4 @@ pub async fn wait_until(
         }
         tokio::time::sleep(interval).await;
     }
-}
-
-/// Calls a member's services from within its process and waits for the result.
-///
-/// # Errors
-/// Returns the error from `work`, or `Stopped` if the process is down or exits first.
-pub async fn call<F: Future<Output = Result<(), Error>> + Send + 'static>(
-    cluster: &Cluster,
-    member: usize,
-    work: impl FnOnce(Handle) -> F,
-) -> Result<(), Error> {
-    let running = cluster.spawn_in_process(member, work).ok_or(Error::Stopped)?;
-    running.await.unwrap_or(Err(Error::Stopped))
 }

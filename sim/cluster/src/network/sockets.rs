@@ -1,6 +1,7 @@
 //! Simulated TCP connections. They wrap those of madsim, and add buffers that fill up, short reads
 //! and writes, stalls, resets, half-closing, and connection attempts that get no response.
 
+use crate::owned::Undo;
 use detcd_net::{Accepted, Listen, Opened};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -201,39 +202,25 @@ pub(crate) fn reset(server: IpAddr) {
     }
 }
 
-/// Ends a fault when it is dropped.
-pub struct Undo(Box<dyn Fn() + Send + Sync>);
-
-impl Drop for Undo {
-    fn drop(&mut self) {
-        // After the run has ended there is nothing to undo.
-        if madsim::runtime::Handle::try_current().is_ok() {
-            self.0();
-        }
-    }
-}
-
 /// Makes accepting fail on all ports of this address.
 pub fn fail_accepts(server: IpAddr) -> Undo {
     with_sockets(|sockets| sockets.failing_accepts.push(server));
-    Undo(Box::new(move || {
-        with_sockets(|sockets| sockets.failing_accepts.retain(|ip| *ip != server))
-    }))
+    Undo::new(move || with_sockets(|sockets| sockets.failing_accepts.retain(|ip| *ip != server)))
 }
 
 /// Drops a machine's connection attempts, as a stateful firewall does. Its existing connections
 /// and those that other machines open to it keep working.
 pub fn block_dialing(node: NodeId) -> Undo {
     with_sockets(|sockets| sockets.blocked_dialers.push(node));
-    Undo(Box::new(move || {
+    Undo::new(move || {
         with_sockets(|sockets| sockets.blocked_dialers.retain(|blocked| *blocked != node))
-    }))
+    })
 }
 
 /// Limits each member's outbound peer bandwidth.
 pub fn limit_rate(bytes_per_second: u64) -> Undo {
     with_sockets(|sockets| sockets.bytes_per_second = Some(bytes_per_second));
-    Undo(Box::new(|| with_sockets(|sockets| sockets.bytes_per_second = None)))
+    Undo::new(|| with_sockets(|sockets| sockets.bytes_per_second = None))
 }
 
 /// Delays or loses the packets on some links, each given as the addresses of its sender and its
@@ -241,9 +228,9 @@ pub fn limit_rate(bytes_per_second: u64) -> Undo {
 pub fn impair(links: Vec<(IpAddr, IpAddr)>, impairment: Impairment) -> Undo {
     let impaired = Arc::new(ImpairedLinks { links, impairment });
     with_sockets(|sockets| sockets.impaired.push(impaired.clone()));
-    Undo(Box::new(move || {
+    Undo::new(move || {
         with_sockets(|sockets| sockets.impaired.retain(|other| !Arc::ptr_eq(other, &impaired)))
-    }))
+    })
 }
 
 /// Flushes the data buffered in a madsim stream as one packet, with the link's injected delay.
@@ -270,11 +257,11 @@ pub fn redirect(from: SocketAddr, to: SocketAddr) -> Undo {
     NetSim::current().global_ipvs().add_server(tonic_service(from), &to.to_string());
     with_sockets(|sockets| sockets.redirects.insert(from, to));
 
-    Undo(Box::new(move || {
+    Undo::new(move || {
         NetSim::current().global_ipvs().del_service(tonic_service(from));
         with_sockets(|sockets| sockets.redirects.remove(&from));
         reset(to.ip());
-    }))
+    })
 }
 
 /// The address of a service of madsim's tonic, which madsim routes as UDP.

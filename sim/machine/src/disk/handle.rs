@@ -28,27 +28,28 @@ impl SimDisk {
     async fn wait_for_device(&self, path: &Path) {
         self.state().counters.begun_syncs += 1;
         let latency = self.state().sync_latency();
-        self.wait(latency, |state| state.sync_stall_end(path)).await;
+        self.wait(latency, |state| state.is_sync_stalled(path)).await;
     }
 
-    /// Waits for `latency`, and then until the stall and any freeze are over, which may be extended
-    /// meanwhile.
-    async fn wait(&self, latency: Duration, stalled_until: impl Fn(&DiskState) -> Option<Instant>) {
+    /// Waits for `latency`, and then until the disk is neither stalled nor frozen.
+    async fn wait(&self, latency: Duration, is_stalled: impl Fn(&DiskState) -> bool) {
         // Simulated time can't pass while the only thread is blocked.
         if is_caller_blocking() {
             return self.report_blocking();
         }
+        if !latency.is_zero() {
+            tokio::time::sleep(latency).await;
+        }
 
-        let mut until = if latency.is_zero() { None } else { Some(Instant::now() + latency) };
         loop {
-            until = until.max(stalled_until(&self.state()));
-            until = until.max(self.state().frozen_until);
-            let Some(at) = until else { return };
-            let left = at.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return;
-            }
-            tokio::time::sleep(left).await;
+            let stall_ended = {
+                let state = self.state();
+                if !is_stalled(&state) && !state.is_frozen() {
+                    return;
+                }
+                state.stall_ended.clone().notified_owned()
+            };
+            stall_ended.await;
         }
     }
 
@@ -70,7 +71,7 @@ impl SimDisk {
     ) -> DiskFuture<'a, T> {
         Box::pin(async move {
             self.yield_now().await;
-            self.wait(latency, |_| None).await;
+            self.wait(latency, |_| false).await;
             let result = work();
             self.yield_now().await;
             result
@@ -224,7 +225,8 @@ impl Disk for SimDisk {
     fn await_freed<'a>(&'a self, _dir: &'a Path) -> DiskFuture<'a, ()> {
         Box::pin(async move {
             let until = self.state().freed_later.iter().map(|removed| removed.freed_at).max();
-            self.wait(Duration::ZERO, |_| until).await;
+            let left = until.map(|until| until.saturating_duration_since(Instant::now()));
+            self.wait(left.unwrap_or_default(), |_| false).await;
             Ok(())
         })
     }
@@ -510,7 +512,7 @@ impl File for SimFile {
         Box::pin(async move {
             let latency = self.disk.state().read_latency();
             if let Some(latency) = latency {
-                self.disk.wait(latency, DiskState::read_stall_end).await;
+                self.disk.wait(latency, DiskState::is_read_stalled).await;
             }
             let mut bytes = vec![0; length];
             self.copy_out(offset, &mut bytes)?;
@@ -540,7 +542,7 @@ impl File for SimFile {
     fn write_and_sync(&self, offset: u64, data: Bytes) -> DiskFuture<'_, ()> {
         Box::pin(async move {
             // This waits only if the disk is frozen.
-            self.disk.wait(Duration::ZERO, |_| None).await;
+            self.disk.wait(Duration::ZERO, |_| false).await;
             if !self.append_whole_blocks(offset, &data)? {
                 self.write_now(offset, &data)?;
             }

@@ -29,6 +29,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// The data directory of a simulated member.
@@ -38,6 +39,35 @@ pub const DATA_DIR: &str = "/data";
 #[derive(Clone)]
 pub struct SimDisk {
     state: Arc<Mutex<DiskState>>,
+}
+
+/// The operations that hang during a stall.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stalled {
+    /// Whatever needs the device: fsyncs, and reads that miss the page cache.
+    Device,
+    /// Fsyncs in [`DATA_DIR`]. A separate WAL directory is unaffected.
+    DataSyncs,
+    /// Reads that miss the page cache.
+    Reads,
+    /// All operations, as on a frozen file system or a dead volume.
+    Everything,
+}
+
+/// A stall, which ends when this is dropped.
+#[must_use = "dropping it ends the stall"]
+pub struct Stall {
+    disk: SimDisk,
+    stalled: Stalled,
+}
+
+impl Drop for Stall {
+    fn drop(&mut self) {
+        let mut state = self.disk.state();
+        let position = state.stalls.iter().position(|stalled| *stalled == self.stalled);
+        state.stalls.remove(position.expect("the stall should be listed"));
+        state.stall_ended.notify_waiters();
+    }
 }
 
 type CrashHook = Box<dyn Fn() + Send>;
@@ -100,14 +130,8 @@ struct DiskState {
     armed: Option<ArmedCrash>,
     crashed: bool,
     on_crash: Option<CrashHook>,
-    /// Fsyncs and uncached reads block until this time.
-    stalled_until: Option<Instant>,
-    /// Fsyncs in `DATA_DIR` block until this time. A separate WAL directory is unaffected.
-    data_stalled_until: Option<Instant>,
-    /// Uncached reads block until this time. Fsyncs are unaffected.
-    reads_stalled_until: Option<Instant>,
-    /// All operations block until this time.
-    frozen_until: Option<Instant>,
+    stalls: Vec<Stalled>,
+    stall_ended: Arc<Notify>,
     on_blocked: Option<BlockedHook>,
 }
 
@@ -202,20 +226,17 @@ impl DiskState {
     }
 
     fn is_frozen(&self) -> bool {
-        self.frozen_until.is_some_and(|until| Instant::now() < until)
+        self.stalls.contains(&Stalled::Everything)
     }
 
-    /// The end of the last stall that affects the syncs of this file or directory.
-    fn sync_stall_end(&self, path: &Path) -> Option<Instant> {
-        if self.data_stalled_until.is_some() && path.starts_with(DATA_DIR) {
-            return self.stalled_until.max(self.data_stalled_until);
-        }
-        self.stalled_until
+    /// Whether the syncs of this file or directory hang.
+    fn is_sync_stalled(&self, path: &Path) -> bool {
+        self.stalls.contains(&Stalled::Device)
+            || self.stalls.contains(&Stalled::DataSyncs) && path.starts_with(DATA_DIR)
     }
 
-    /// The end of the last stall that affects reads.
-    fn read_stall_end(&self) -> Option<Instant> {
-        self.stalled_until.max(self.reads_stalled_until)
+    fn is_read_stalled(&self) -> bool {
+        self.stalls.contains(&Stalled::Device) || self.stalls.contains(&Stalled::Reads)
     }
 
     /// Clears the dead process's state and invalidates its handles.
@@ -226,10 +247,6 @@ impl DiskState {
         self.freed_later.clear();
         self.armed = None;
         self.crashed = false;
-        self.stalled_until = None;
-        self.data_stalled_until = None;
-        self.reads_stalled_until = None;
-        self.frozen_until = None;
     }
 }
 
@@ -266,10 +283,8 @@ impl SimDisk {
             armed: None,
             crashed: false,
             on_crash: None,
-            stalled_until: None,
-            data_stalled_until: None,
-            reads_stalled_until: None,
-            frozen_until: None,
+            stalls: Vec::new(),
+            stall_ended: Arc::default(),
             on_blocked: None,
         };
         SimDisk { state: Arc::new(Mutex::new(state)) }
@@ -294,32 +309,12 @@ impl SimDisk {
         self.state().used_bytes()
     }
 
-    /// Stalls fsyncs and uncached reads for `pause`. A longer stall in progress is not shortened.
-    pub fn stall(&self, pause: Duration) {
+    /// Makes some operations hang until the result is dropped. A restart does not end that.
+    pub fn stall(&self, stalled: Stalled) -> Stall {
         let mut state = self.state();
         state.counters.stalls += 1;
-        state.stalled_until = state.stalled_until.max(Some(Instant::now() + pause));
-    }
-
-    /// Stalls fsyncs in the data directory only, for `pause`.
-    pub fn stall_data(&self, pause: Duration) {
-        let mut state = self.state();
-        state.counters.stalls += 1;
-        state.data_stalled_until = state.data_stalled_until.max(Some(Instant::now() + pause));
-    }
-
-    /// Stalls uncached reads, but not fsyncs, for `pause`.
-    pub fn stall_reads(&self, pause: Duration) {
-        let mut state = self.state();
-        state.counters.stalls += 1;
-        state.reads_stalled_until = state.reads_stalled_until.max(Some(Instant::now() + pause));
-    }
-
-    /// Blocks all operations for `pause`, like a frozen file system or dead volume.
-    pub fn freeze(&self, pause: Duration) {
-        let mut state = self.state();
-        state.counters.stalls += 1;
-        state.frozen_until = state.frozen_until.max(Some(Instant::now() + pause));
+        state.stalls.push(stalled);
+        Stall { disk: self.clone(), stalled }
     }
 
     /// Sets the hook that is called if a caller blocks its thread on this disk.

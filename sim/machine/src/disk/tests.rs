@@ -339,10 +339,12 @@ async fn sync_incurs_latency_and_blocks_during_a_stall() {
     file.sync().await.unwrap();
     assert!(start.elapsed() >= latency);
 
-    // The second fsync returns only when the stall ends, four latencies after the first one.
-    disk.stall(4 * latency);
-    file.sync().await.unwrap();
-    assert!(start.elapsed() >= 5 * latency);
+    // The second fsync returns only when the stall ends.
+    let stall = disk.stall(super::Stalled::Device);
+    let mut sync = file.sync();
+    assert!(tokio::time::timeout(4 * latency, &mut sync).await.is_err());
+    drop(stall);
+    sync.await.unwrap();
 }
 
 #[tokio::test]
@@ -464,7 +466,7 @@ async fn a_removed_file_takes_space_while_it_is_open_or_being_freed() {
 async fn every_operation_waits_while_the_disk_is_frozen() {
     let disk = disk(1);
     let file = durable_file(&disk, "a", 10);
-    disk.freeze(Duration::from_secs(3_600));
+    let freeze = disk.stall(super::Stalled::Everything);
 
     assert!(disk.create(&path("b")).now_or_never().is_none());
     assert!(disk.remove(&path("a")).now_or_never().is_none());
@@ -474,7 +476,8 @@ async fn every_operation_waits_while_the_disk_is_frozen() {
     assert!(file.try_read_at(0, &mut [0]).is_err());
 
     disk.kill();
-    // A kill ends the freeze, and the blocked removal and write have had no effect.
+    drop(freeze);
+    // The blocked removal and write have had no effect.
     assert_eq!(contents(&disk, "a"), [1; 10]);
 }
 

@@ -16,12 +16,11 @@ use sim_check::guarantee::Guarantee;
 use sim_check::history::calls::Request;
 use sim_cluster::caller::Caller;
 use sim_cluster::clients::{backups, watcher};
-use sim_cluster::members::cluster::Cluster;
-use sim_faults::scripted::Faults;
 use sim_machine::random::SimRng;
 use sim_machine::timer;
 use sim_plan::fault::{Direction, Fault, Target};
 use sim_plan::settings;
+use sim_scenario::Cluster;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -31,39 +30,39 @@ const TIMEOUTS_MAX: u64 = 4;
 
 /// Runs rounds until the phase ends.
 pub(crate) async fn run(cluster: &Cluster) {
-    let faults = Faults::new(cluster.clone());
-    let mut rng = SimRng::new(cluster.plan().seed, "workload/lagging");
-    while cluster.event_log().now() < cluster.phase_end() {
-        run_round(cluster, &faults, &mut rng).await;
+    let sim = cluster.internals();
+    let mut rng = SimRng::new(sim.plan().seed, "workload/lagging");
+    while sim.event_log().now() < sim.phase_end() {
+        run_round(cluster, &mut rng).await;
     }
 }
 
 /// Prepares data, makes a random member lag, changes the data without it, and then queries it.
-async fn run_round(cluster: &Cluster, faults: &Faults, rng: &mut SimRng) {
-    let round = cluster.run_client(Round::prepare).await;
+async fn run_round(cluster: &Cluster, rng: &mut SimRng) {
+    let sim = cluster.internals();
+    let round = sim.run_client(Round::prepare).await;
 
-    let member = cluster.resolve(Target::Any(rng.index(cluster.slot_count())));
+    let member = sim.resolve(Target::Any(rng.index(sim.slot_count())));
     let target = Target::Member(member);
-    let lag = faults.begin(pick_lag(rng, target));
+    let mut lag = Some(cluster.begin(pick_lag(rng, target)));
     // With a slow clock, the member still trusts its old leader or role when the queries arrive.
     let slow_clock = Fault::ClockRate { target, per_mille: 250, for_ms: 0 };
-    let slow_clock = rng.chance(500).then(|| faults.begin(slow_clock));
-    let round = cluster.run_client(|root| round.change(root, member)).await;
+    let slow_clock = rng.chance(500).then(|| cluster.begin(slow_clock));
+    let round = sim.run_client(|root| round.change(root, member)).await;
 
     // The member either catches up while the queries wait, or lags until they have timed out.
-    let catches_up = rng.chance(500);
+    let short_lag = lag.take_if(|_| rng.chance(500));
     let delay = Duration::from_millis(rng.between(20, 100));
     let recover = async {
         timer::sleep(delay).await;
-        if let Some(slow_clock) = slow_clock {
-            faults.end(slow_clock);
-        }
-        if catches_up {
-            faults.end(lag);
+        for fault in slow_clock.into_iter().chain(short_lag) {
+            fault.end();
         }
     };
-    join(cluster.run_client(|caller| query(caller, round, member)), recover).await;
-    faults.end(lag);
+    join(sim.run_client(|caller| query(caller, round, member)), recover).await;
+    if let Some(lag) = lag {
+        lag.end();
+    }
 }
 
 /// Picks a fault that keeps a member from applying entries, but lets it serve clients.

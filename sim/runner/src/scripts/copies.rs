@@ -2,18 +2,11 @@
 //! That process must exit, the member must not, and writes must continue even if they need the
 //! member for a quorum. The supervisor reports any exit of the member as `NoSpuriousExit`.
 
-use super::operations::{healthy_voters, put};
-use bytes::Bytes;
-use detcd_proto::Error;
-use detcd_server::Caller;
+use super::{election_limit, election_timeout, healthy_voters, put};
 use sim_check::guarantee::Guarantee;
-use sim_cluster::members::cluster::Cluster;
-use sim_cluster::members::copies::{self, CopyKind};
-use sim_cluster::members::waiting::{call, limit};
+use sim_cluster::members::copies::CopyKind;
 use sim_cluster::network::addresses::second_peer_url;
-use sim_machine::disk::SimDisk;
-use sim_machine::random::SimRng;
-use std::time::Duration;
+use sim_scenario::{Cluster, Error, SimRng, pb, sleep, timeout};
 
 /// How the cluster has mishandled a second process of the member in the given slot.
 #[derive(Debug, thiserror::Error)]
@@ -25,18 +18,18 @@ enum CopyError {
 }
 
 /// Runs the check, if all voters have been healed. The member stays at its new address.
-pub(crate) async fn check(cluster: &Cluster) {
+pub(super) async fn check(cluster: &Cluster) {
     let Some((leader, mut members)) = healthy_voters(cluster).await else { return };
-    if put(cluster, leader, Bytes::new()).await.is_err() {
+    if put(cluster, leader, b"").await.is_err() {
         return;
     }
 
-    let mut rng = SimRng::new(cluster.plan().seed, "copies");
+    let mut rng = cluster.rng();
     members.push(leader);
     rng.shuffle(&mut members);
     match execute(cluster, &members, &mut rng).await {
-        Ok(()) => cluster.event_log().mark_exercised(Guarantee::NoSpuriousExit),
-        Err(error) => cluster.event_log().fail(Guarantee::Liveness, error.to_string()),
+        Ok(()) => cluster.internals().event_log().mark_exercised(Guarantee::NoSpuriousExit),
+        Err(error) => cluster.internals().event_log().fail(Guarantee::Liveness, error.to_string()),
     }
 }
 
@@ -44,7 +37,7 @@ pub(crate) async fn check(cluster: &Cluster) {
 /// member may move to a new address first, and the last `members` may be stopped.
 async fn execute(cluster: &Cluster, members: &[usize], rng: &mut SimRng) -> Result<(), CopyError> {
     let member = members[0];
-    let disk = cluster.disk(member).durable_image();
+    let disk = cluster.copy_disk(member);
     let has_moved = rng.chance(700);
     if has_moved {
         move_member(cluster, member, rng).await?;
@@ -54,7 +47,7 @@ async fn execute(cluster: &Cluster, members: &[usize], rng: &mut SimRng) -> Resu
     let quorum = members.len() / 2 + 1;
     let stopped = if rng.chance(700) { &members[quorum..] } else { &[] };
     for other in stopped {
-        cluster.kill_and_hold(*other, /* power_cut */ false);
+        cluster.crash(*other);
     }
 
     // An old directory that has missed no write may legitimately take the member's place again.
@@ -66,51 +59,40 @@ async fn execute(cluster: &Cluster, members: &[usize], rng: &mut SimRng) -> Resu
     let clone = *rng.pick(&[CopyKind::Clone, CopyKind::CloneWithSameFlags]);
     let kind = if has_moved { CopyKind::OldDirectory } else { clone };
     for _ in 0..rng.between(1, 2) {
-        run_copy(cluster, member, &disk, kind).await?;
+        let exit =
+            timeout(3 * election_limit(cluster), cluster.run_copy(member, &disk, kind)).await;
+        exit.ok_or(CopyError::KeepsRunning(member, kind))?;
         write_through(cluster, member).await?;
     }
 
     for other in stopped {
-        cluster.release(*other);
+        cluster.restart(*other);
     }
-    cluster.event_log().reach(if has_moved { "old directory exited" } else { "clone exited" });
+    cluster.internals().event_log().reach(if has_moved {
+        "old directory exited"
+    } else {
+        "clone exited"
+    });
     Ok(())
 }
 
 /// Restarts a member at a new address. The operator may forget its flags, `member update`, or both.
 async fn move_member(cluster: &Cluster, member: usize, rng: &mut SimRng) -> Result<(), CopyError> {
-    cluster.state(member).advertises_move = rng.chance(500);
-    cluster.move_member(member);
+    cluster.move_member(member, /* updates_flags */ rng.chance(500));
     write_through(cluster, member).await?;
 
     if rng.chance(250) {
         // The check holds whether or not the update takes effect.
-        let _may_fail = call(cluster, member, |server| async move {
-            let urls = vec![second_peer_url(member)];
-            server.cluster.update(&Caller::server(), server.settings.member_id, urls).await?;
-            Ok(())
-        })
-        .await;
+        let peer_ur_ls = vec![second_peer_url(member)];
+        let update = pb::MemberUpdateRequest { id: cluster.id(member), peer_ur_ls };
+        let _may_fail = cluster.client(member).call(update).await;
     }
 
     // A process with unchanged flags needs an election timeout to notice that no peer dials it.
-    tokio::time::sleep(Duration::from_millis(2 * cluster.plan().options.election_ms)).await;
+    sleep(2 * election_timeout(cluster)).await;
     Ok(())
 }
 
-/// Runs a copy until it exits.
-async fn run_copy(
-    cluster: &Cluster,
-    member: usize,
-    disk: &SimDisk,
-    kind: CopyKind,
-) -> Result<(), CopyError> {
-    let timeout = Duration::from_nanos(3 * limit(&cluster.plan().options));
-    let exit = tokio::time::timeout(timeout, copies::run(cluster, member, disk, kind)).await;
-    disk.kill();
-    exit.map(drop).map_err(|_| CopyError::KeepsRunning(member, kind))
-}
-
 async fn write_through(cluster: &Cluster, member: usize) -> Result<(), CopyError> {
-    put(cluster, member, Bytes::new()).await.map_err(|error| CopyError::NotServing(member, error))
+    put(cluster, member, b"").await.map_err(|error| CopyError::NotServing(member, error))
 }

@@ -2,16 +2,17 @@
 //! with a large keyspace. 20,000 keys are written, watched from their first revision, read during
 //! compactions, deleted in bulk, and compacted again. Each read must find all keys.
 //!
-//! These requests are excluded from the client history and its checks.
+//! The requests are made inside the leader's process, because encoding them would take most of the
+//! check's CPU time.
 
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::response_op::Response;
 use detcd_proto::{Error, etcdserverpb as api};
 use detcd_server::{Caller, Handle};
 use detcd_state::auth::Identity;
-use sim_check::guarantee::{Guarantee, Violation};
-use sim_cluster::members::cluster::Cluster;
+use sim_check::guarantee::Guarantee;
 use sim_plan::post_heal_check::PostHealCheck;
+use sim_scenario::Cluster;
 use std::time::Duration;
 
 /// The number of keys to write. It exceeds the number of records that a task may visit without
@@ -29,40 +30,24 @@ const CATCH_UP_TIME: Duration = Duration::from_secs(2);
 const COMPACTION_TIME: Duration = Duration::from_secs(10);
 
 /// Runs the workload on the leader, if the plan suits this check.
-pub(crate) async fn run(cluster: &Cluster) {
-    if !cluster.plan().is_eligible_for(PostHealCheck::LargeKeyspace)
-        || cluster.event_log().has_violation()
-    {
+pub(super) async fn check(cluster: &Cluster) {
+    let sim = cluster.internals();
+    if !sim.plan().is_eligible_for(PostHealCheck::LargeKeyspace) {
         return;
     }
-    let leader = {
-        let event_log = cluster.event_log().lock();
-        (0..cluster.slot_count())
-            .find(|member| event_log.members[*member].up && event_log.members[*member].is_leader)
-    };
-
-    let Some(leader) = leader else { return };
-
-    // Simulated CPU time is charged only to tasks inside the member's process.
-    let Some(work) = cluster.spawn_in_process(leader, run_workload) else { return };
+    let Some(leader) = cluster.current_leader() else { return };
+    let Some(work) = sim.spawn_in_process(leader, run_workload) else { return };
     let Some(outcome) = work.await else { return };
     match outcome {
         // `KEYS` is a constant pattern: every read has found all keys.
-        Ok(KEYS) => cluster.event_log().reach("large keyspace"),
+        Ok(KEYS) => sim.event_log().reach("large keyspace"),
         Ok(found) => {
             let text = format!(
                 "expected {KEYS} keys, but a read concurrent with compaction found {found}"
             );
-            let at = Some(cluster.event_log().now());
-            cluster.event_log().record_violation(Violation::new(
-                Guarantee::Linearizability,
-                at,
-                text,
-            ));
+            sim.event_log().fail(Guarantee::Linearizability, text);
         }
-        Err(error) => {
-            cluster.event_log().line(format_args!("the large keyspace was rejected: {error}"))
-        }
+        Err(error) => cluster.note(format_args!("the large keyspace was rejected: {error}")),
     }
 }
 

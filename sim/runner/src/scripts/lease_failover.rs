@@ -4,13 +4,12 @@
 //! The plan's interval decides which kind this check gets. For both kinds, the model requires that
 //! a renewed lease keeps its full TTL.
 
+use super::election_timeout;
 use sim_check::guarantee::Guarantee;
-use sim_cluster::caller::Caller;
 use sim_cluster::clients::operator;
-use sim_cluster::members::cluster::Cluster;
+use sim_cluster::event_log::SharedEventLog;
 use sim_cluster::members::waiting::wait_for_leader;
-use sim_machine::timer;
-use sim_plan::fault::Target;
+use sim_scenario::{Client, Cluster, Member, Target, join, millis, sleep};
 use std::time::Duration;
 
 const TTL_SECS: u64 = 9;
@@ -23,133 +22,145 @@ const TERMS_MAX: u64 = 5;
 const HANG: Duration = Duration::from_secs(11);
 
 /// Runs the check for long leases, or else those for short ones.
-pub(crate) async fn check(cluster: &Cluster) {
-    if cluster.plan().options.lease_checkpoint_ms < TTL_SECS * 1_000 {
-        cluster.run_client(check_long_leases_expire).await;
+pub(super) async fn check(cluster: &Cluster) {
+    let plan = cluster.internals().plan();
+    if plan.options.lease_checkpoint_ms < TTL_SECS * 1_000 {
+        check_long_leases_expire(cluster).await;
         return;
     }
 
     // A client whose token expires needs a commit to authenticate again.
-    if !cluster.plan().workload.users {
-        cluster.run_client(check_renewal_needs_no_commit).await;
+    if !plan.workload.users {
+        check_renewal_needs_no_commit(cluster).await;
     }
-    cluster.run_client(check_short_lease_expires).await;
+    check_short_lease_expires(cluster).await;
 }
 
 /// Grants two leases, renews one of them once, and replaces the leader until both have expired.
 /// Like the other scripts, it returns `None` if a grant fails or a guarantee is violated.
-async fn check_long_leases_expire(mut caller: Caller) -> Option<()> {
-    let never_renewed = grant(&mut caller).await?;
-    let renewed = grant(&mut caller).await?;
+async fn check_long_leases_expire(cluster: &Cluster) -> Option<()> {
+    let never_renewed = grant(cluster).await?;
+    let renewed = grant(cluster).await?;
 
     // Renew late, when the lease's remaining TTL is in the log: a renewal must reset that.
-    timer::sleep(TERM).await;
-    caller.renew(caller.cluster.resolve(Target::Leader), renewed).await;
+    sleep(TERM).await;
+    drop(client(cluster, last_leader(cluster)).renew(renewed).await);
 
     for _ in 0..TERMS_MAX {
         // Each new leader adds an election timeout to the lease.
-        replace_leader(&mut caller).await;
-        timer::sleep(TERM + election_timeout(&caller)).await;
-        if has_expired(&caller, never_renewed) && has_expired(&caller, renewed) {
-            caller.event_log().reach("long lease expired despite leader changes");
+        replace_leader(cluster).await;
+        sleep(TERM + election_timeout(cluster)).await;
+        if has_expired(cluster, never_renewed) && has_expired(cluster, renewed) {
+            event_log(cluster).reach("long lease expired despite leader changes");
             return Some(());
         }
     }
 
     let text = format!("a long lease has outlived {TERMS_MAX} leaders");
-    caller.event_log().fail(Guarantee::TimelyExpiry, text);
+    event_log(cluster).fail(Guarantee::TimelyExpiry, text);
     None
 }
 
 /// A client holds a lease, the leader changes, and before the next renewal the disks of all
 /// followers hang. The client renews at the leader, and must keep its lease.
-async fn check_renewal_needs_no_commit(mut caller: Caller) -> Option<()> {
-    let cluster = caller.cluster.clone();
+async fn check_renewal_needs_no_commit(cluster: &Cluster) -> Option<()> {
     let renewal_interval = Duration::from_secs(TTL_SECS / 3);
-    let id = grant(&mut caller).await?;
-    replace_leader(&mut caller).await;
-    timer::sleep(renewal_interval).await;
+    let id = grant(cluster).await?;
+    replace_leader(cluster).await;
+    sleep(renewal_interval).await;
 
-    let leader = cluster.resolve(Target::Leader);
-    for follower in cluster.endpoints().into_iter().filter(|member| *member != leader) {
-        cluster.stall_syncs(follower, HANG);
-    }
+    let leader = last_leader(cluster);
+    let hang = async {
+        for follower in cluster.internals().endpoints().into_iter().filter(|it| *it != leader) {
+            cluster.stall_fsync(follower);
+        }
+        sleep(HANG).await;
+        cluster.end_faults().await;
+    };
 
     // The last of these renewals comes after the hang.
-    for _ in 0..HANG.as_secs() / renewal_interval.as_secs() + 2 {
-        if caller.renew(leader, id).await != Some(true) {
-            let text = "a short lease can't be renewed while the followers' disks hang";
-            caller.event_log().fail(Guarantee::NoEarlyExpiry, text.to_string());
-            return None;
+    let renew = async {
+        for _ in 0..HANG.as_secs() / renewal_interval.as_secs() + 2 {
+            if !client(cluster, leader).renew(id).await.is_ok_and(|ttl| ttl > 0) {
+                let text = "a short lease can't be renewed while the followers' disks hang";
+                event_log(cluster).fail(Guarantee::NoEarlyExpiry, text.to_string());
+                return None;
+            }
+            sleep(renewal_interval).await;
         }
-        timer::sleep(renewal_interval).await;
-    }
-
-    caller.event_log().reach("lease renewed without commits");
-    Some(())
+        event_log(cluster).reach("lease renewed without commits");
+        Some(())
+    };
+    join(hang, renew).await.1
 }
 
 /// Each new leader resets a short lease to its full TTL even without renewals. The lease expires
 /// once leadership is stable.
-async fn check_short_lease_expires(mut caller: Caller) -> Option<()> {
-    let id = grant(&mut caller).await?;
+async fn check_short_lease_expires(cluster: &Cluster) -> Option<()> {
+    let id = grant(cluster).await?;
 
     // Two terms together exceed the TTL, so the lease survives only if each leader resets it.
     // Without a new leader, the check can't conclude anything.
     for _ in 0..2 {
-        let has_new_leader = replace_leader(&mut caller).await;
+        let has_new_leader = replace_leader(cluster).await;
         if !has_new_leader {
             return Some(());
         }
 
-        timer::sleep(TERM).await;
-        if has_expired(&caller, id) {
+        sleep(TERM).await;
+        if has_expired(cluster, id) {
             let text = format!("a new leader expired a lease of {TTL_SECS} s within {TERM:?}");
-            caller.event_log().fail(Guarantee::NoEarlyExpiry, text);
+            event_log(cluster).fail(Guarantee::NoEarlyExpiry, text);
             return None;
         }
     }
 
     // A new leader adds an election timeout to the TTL, and its clock may be slow.
-    timer::sleep(TERM + election_timeout(&caller)).await;
-    if !has_expired(&caller, id) {
+    sleep(TERM + election_timeout(cluster)).await;
+    if !has_expired(cluster, id) {
         let text = "a short lease did not expire under a stable leader";
-        caller.event_log().fail(Guarantee::TimelyExpiry, text.to_string());
+        event_log(cluster).fail(Guarantee::TimelyExpiry, text.to_string());
         return None;
     }
 
-    caller.event_log().reach("short lease outlived many leaders");
+    event_log(cluster).reach("short lease outlived many leaders");
     Some(())
 }
 
-async fn grant(caller: &mut Caller) -> Option<i64> {
-    let member = caller.cluster.endpoints()[0];
-    let (id, _) = caller.grant(member, /* id */ 0, TTL_SECS as i64).await?;
-    Some(id)
+fn event_log(cluster: &Cluster) -> &SharedEventLog {
+    cluster.internals().event_log()
 }
 
-fn election_timeout(caller: &Caller) -> Duration {
-    Duration::from_millis(caller.cluster.plan().options.election_ms)
+fn last_leader(cluster: &Cluster) -> Member {
+    cluster.internals().resolve(Target::Leader)
 }
 
-fn has_expired(caller: &Caller, id: i64) -> bool {
-    caller.event_log().lock().leases[&id].is_end
+/// A client with the timeout of the plan's other clients.
+fn client(cluster: &Cluster, member: Member) -> Client {
+    cluster.client(member).with_timeout(millis(cluster.internals().plan().workload.timeout_ms))
+}
+
+async fn grant(cluster: &Cluster) -> Option<i64> {
+    client(cluster, cluster.internals().endpoints()[0]).grant(TTL_SECS as i64).await.ok()
+}
+
+fn has_expired(cluster: &Cluster, id: i64) -> bool {
+    event_log(cluster).lock().leases[&id].is_end
 }
 
 /// Restarts the leader, or asks it to transfer leadership. Returns whether a new term has a leader
 /// afterwards.
-async fn replace_leader(caller: &mut Caller) -> bool {
-    let cluster = caller.cluster.clone();
-    let terms_before = cluster.event_log().lock().raft.elections();
+async fn replace_leader(cluster: &Cluster) -> bool {
+    let sim = cluster.internals();
+    let term = cluster.term();
 
-    if caller.rng.chance(300) {
-        let leader = cluster.resolve(Target::Leader);
-        cluster.kill_and_hold(leader, /* power_cut */ false);
-        cluster.release(leader);
+    if cluster.rng().chance(300) {
+        cluster.restart(last_leader(cluster));
     } else {
-        operator::move_leader(caller.fork(), cluster.resolve(Target::Follower)).await;
+        let follower = sim.resolve(Target::Follower);
+        sim.run_client(|caller| operator::move_leader(caller, follower)).await;
     }
 
-    wait_for_leader(&cluster, &cluster.endpoints()).await;
-    cluster.event_log().lock().raft.elections() > terms_before
+    wait_for_leader(sim, &sim.endpoints()).await;
+    cluster.term() > term
 }

@@ -3,21 +3,18 @@
 //! First, no member may keep an orphan: a data file that no manifest names. Then either all disks
 //! become full, and deleting, compacting and perhaps defragmenting must free space. Or the disk of
 //! one follower becomes full, and it must stop serving while the others are a quorum without it.
-//!
-//! These requests are excluded from the client history and its checks.
 
+use super::retry;
 use detcd_env::Disk;
-use detcd_proto::{Error, etcdserverpb as api};
-use detcd_server::{Caller, Handle};
+use detcd_server::Caller;
 use detcd_storage::data_file;
 use detcd_storage::manifest::{self, Manifest};
 use futures::executor::block_on;
 use sim_check::guarantee::Guarantee;
-use sim_cluster::members::cluster::Cluster;
-use sim_cluster::members::waiting::{agreed_leader, call, limit, wait_for_leader, wait_until};
+use sim_cluster::members::waiting::{agreed_leader, limit, wait_for_leader, wait_until};
 use sim_machine::directories::{DATA_DIR, checkpoint_dir, wal_dir};
-use sim_machine::random::SimRng;
 use sim_plan::options::Mode;
+use sim_scenario::{Client, Cluster, Error, Fault, SimRng, Target, millis, secs, sleep};
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
@@ -32,6 +29,8 @@ const VALUES_PER_SEGMENT: u64 = 4;
 /// How long a member may take to free space. It may first have to write a checkpoint, rewrite data
 /// files, or let a snapshot transfer time out.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long an operator keeps trying to delete and compact.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A failure to reclaim space or handle a full disk.
@@ -46,32 +45,29 @@ enum SpaceError {
 }
 
 /// Runs the check, if all members are healed and intact, and no quota would interfere.
-pub(crate) async fn check(cluster: &Cluster) {
-    let plan = cluster.plan();
-    let event_log = cluster.event_log();
+pub(super) async fn check(cluster: &Cluster) {
+    let plan = cluster.internals().plan();
+    let event_log = cluster.internals().event_log();
     let all = event_log.lock().voters();
     let can_run = plan.options.quotas.is_empty()
         && !plan.corrupts_memory()
         && matches!(plan.mode, Mode::Safety | Mode::CrashAndCorrupt)
         && !plan.changes_members()
-        && !all.iter().any(|member| cluster.is_log_corrupt(*member));
-    if !can_run || event_log.has_violation() || !agreed_leader(cluster, &all) {
+        && !all.iter().any(|member| cluster.internals().is_log_corrupt(*member));
+    if !can_run || !agreed_leader(cluster.internals(), &all) {
         return;
     }
 
     event_log.mark_exercised(Guarantee::SpaceReclaimed);
-    // An unrelated violation aborts the waits early, so ignore any error that follows one.
-    if let Err(error) = execute(cluster, &all).await
-        && !event_log.has_violation()
-    {
+    if let Err(error) = execute(cluster, &all).await {
         event_log.fail(Guarantee::SpaceReclaimed, error.to_string());
     }
 }
 
 /// Checks that no orphaned data files remain, then fills either one follower's disk or all disks.
 async fn execute(cluster: &Cluster, all: &[usize]) -> Result<(), SpaceError> {
-    let plan = cluster.plan();
-    let mut rng = SimRng::new(plan.seed, "space");
+    let plan = cluster.internals().plan();
+    let mut rng = cluster.rng();
 
     wait_for_no_orphans(cluster, all).await?;
     if rng.chance(300) {
@@ -86,9 +82,7 @@ async fn execute(cluster: &Cluster, all: &[usize]) -> Result<(), SpaceError> {
     } else {
         fill_and_free(cluster, all, &mut rng).await
     };
-    for member in all {
-        cluster.heal_disk(*member);
-    }
+    cluster.end_faults().await;
     verdict
 }
 
@@ -103,20 +97,20 @@ async fn wait_for_no_orphans(cluster: &Cluster, members: &[usize]) -> Result<(),
 /// Restarts a member with an orphaned data file, as an interrupted snapshot transfer would leave
 /// behind. The member must delete the file.
 async fn restart_with_orphan(cluster: &Cluster, member: usize) -> Result<(), SpaceError> {
-    cluster.kill_and_hold(member, /* power_cut */ false);
+    cluster.crash(member);
     // No manifest can name a file with this ID.
     let path = checkpoint_dir().join(data_file::file_name(u64::MAX));
-    let _disk_may_fail = block_on(cluster.disk(member).create(&path));
-    cluster.release(member);
+    let _disk_may_fail = block_on(cluster.internals().disk(member).create(&path));
+    cluster.restart(member);
     wait_for_no_orphans(cluster, &[member]).await?;
-    let all = cluster.event_log().lock().voters();
-    wait_for_leader(cluster, &all).await;
+    let all = cluster.internals().event_log().lock().voters();
+    wait_for_leader(cluster.internals(), &all).await;
     Ok(())
 }
 
 /// Finds a complete or partial data file that none of the member's manifests references.
 fn find_orphan(cluster: &Cluster, member: usize) -> Option<String> {
-    let disk = cluster.disk(member);
+    let disk = cluster.internals().disk(member);
     let dir = checkpoint_dir();
     let names = block_on(disk.list(&dir)).ok()?;
     let mut named = Vec::new();
@@ -136,10 +130,10 @@ async fn wait_for_all(
     problem: &'static str,
     is_done: impl Fn(usize) -> bool,
 ) -> Result<(), SpaceError> {
-    let timeout = TIMEOUT.as_nanos() as u64 + limit(&cluster.plan().options);
-    let until = cluster.event_log().now() + timeout;
+    let timeout = TIMEOUT.as_nanos() as u64 + limit(&cluster.internals().plan().options);
+    let until = cluster.internals().event_log().now() + timeout;
     for member in members {
-        let done = wait_until(cluster, until, POLL_INTERVAL, || is_done(*member)).await;
+        let done = wait_until(cluster.internals(), until, POLL_INTERVAL, || is_done(*member)).await;
         if done.is_none() {
             return Err(SpaceError::TimedOut { member: *member, problem });
         }
@@ -150,20 +144,14 @@ async fn wait_for_all(
 /// Writes random values through `member`, as many bytes as `segments` log segments hold. Returns
 /// false if a put has failed.
 async fn fill(cluster: &Cluster, member: usize, segments: u64, rng: &mut SimRng) -> bool {
-    let bytes = cluster.plan().options.wal_segment_bytes / VALUES_PER_SEGMENT;
-    let values = (0..segments * VALUES_PER_SEGMENT)
-        .map(|_| (0..bytes / 8).flat_map(|_| rng.next().to_le_bytes()).collect())
-        .collect();
-    call(cluster, member, |server| put_all(server, values)).await.is_ok()
-}
-
-/// Defragments a member, and writes the result into the trace. A failure is allowed.
-async fn defragment(cluster: &Cluster, member: usize) {
-    let result = call(cluster, member, |server| async move {
-        server.maintenance.defragment(&Caller::anonymous()).await
-    })
-    .await;
-    cluster.event_log().line(format_args!("m{member} is defragmented: {result:?}"));
+    let bytes = cluster.internals().plan().options.wal_segment_bytes / VALUES_PER_SEGMENT;
+    for number in 0..segments * VALUES_PER_SEGMENT {
+        let value = Vec::from_iter((0..bytes / 8).flat_map(|_| rng.next().to_le_bytes()));
+        if cluster.client(member).put(format!("filler/{number}"), value).await.is_err() {
+            return false;
+        }
+    }
+    true
 }
 
 /// Waits until all these members have space. After a timeout, lists the files of the full ones.
@@ -184,22 +172,25 @@ async fn wait_for_space(cluster: &Cluster, members: &[usize]) -> Result<(), Spac
 
 /// Whether the member is up, and its status shows no error such as a full disk.
 fn has_space(cluster: &Cluster, member: usize) -> bool {
-    let Some(server) = cluster.server(member) else { return false };
+    let Some(server) = cluster.internals().server(member) else { return false };
     server.maintenance.status(&Caller::anonymous()).is_ok_and(|status| status.errors.is_empty())
 }
 
 /// Writes a member's free space and the sizes of its files into the trace.
 fn trace_files(cluster: &Cluster, member: usize) {
-    let disk = cluster.disk(member);
+    let disk = cluster.internals().disk(member);
     let root = Path::new(DATA_DIR);
     let free = block_on(disk.free_bytes(root));
-    cluster.event_log().line(format_args!("m{member} has {free:?} bytes free, and these files:"));
+    cluster
+        .internals()
+        .event_log()
+        .line(format_args!("m{member} has {free:?} bytes free, and these files:"));
 
     for dir in [root.join("member"), root.join("flight"), wal_dir(disk), checkpoint_dir()] {
         for name in block_on(disk.list(&dir)).unwrap_or_default() {
             let path = dir.join(name);
             let bytes = disk.durable_bytes(&path).map_or(0, |bytes| bytes.len());
-            cluster.event_log().line(format_args!("{bytes:9} {}", path.display()));
+            cluster.internals().event_log().line(format_args!("{bytes:9} {}", path.display()));
         }
     }
 }
@@ -209,7 +200,7 @@ fn roles(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Option<(usize, V
     let (leaders, mut followers): (Vec<usize>, Vec<usize>) = all
         .iter()
         .copied()
-        .partition(|member| cluster.event_log().lock().members[*member].is_leader);
+        .partition(|member| cluster.internals().event_log().lock().members[*member].is_leader);
     let [leader] = leaders[..] else { return None };
     rng.shuffle(&mut followers);
     Some((leader, followers))
@@ -227,12 +218,13 @@ async fn fill_follower(
     wait_for_state(cluster, all, "serving", "does not serve").await?;
 
     // With a capacity of one byte, nothing that the member deletes gives it space.
-    cluster.disk(full).set_faults(|faults| faults.capacity_bytes = 1);
+    let fault = cluster.fill_disk(full);
+    cluster.internals().disk(full).set_faults(|faults| faults.capacity_bytes = 1);
     wait_for_state(cluster, &[full], "disk-full", "does not enter the disk-full state").await?;
 
     // The follower can't append these writes, and may fall so far behind that it needs a snapshot.
     fill(cluster, leader, 2 * SEGMENTS, rng).await;
-    tokio::time::sleep(Duration::from_millis(rng.below(10_000))).await;
+    sleep(millis(rng.below(10_000))).await;
     if !is_in_state(cluster, full, "disk-full") {
         return Err(SpaceError::LeftDiskFullState { member: full });
     }
@@ -241,7 +233,7 @@ async fn fill_follower(
         // Stop enough followers that the quorum depends on the full one.
         let down = &followers[1..=(all.len() - 1) / 2];
         for member in down {
-            cluster.kill_and_hold(*member, /* power_cut */ false);
+            cluster.crash(*member);
         }
         let verdict = wait_for_state(
             cluster,
@@ -251,15 +243,15 @@ async fn fill_follower(
         )
         .await;
         for member in down {
-            cluster.release(*member);
+            cluster.restart(*member);
         }
         verdict?;
     }
 
-    cluster.heal_disk(full);
+    fault.end();
     wait_for_space(cluster, &[full]).await?;
     wait_for_state(cluster, all, "serving", "does not resume serving").await?;
-    cluster.event_log().reach("full follower stopped serving");
+    cluster.internals().event_log().reach("full follower stopped serving");
     Ok(())
 }
 
@@ -274,7 +266,10 @@ async fn wait_for_state(
 }
 
 fn is_in_state(cluster: &Cluster, member: usize, name: &str) -> bool {
-    cluster.server(member).is_some_and(|server| server.lifecycle.member_state().name() == name)
+    cluster
+        .internals()
+        .server(member)
+        .is_some_and(|server| server.lifecycle.member_state().name() == name)
 }
 
 /// Fills all disks, and checks that deleting and compacting the data frees space on each.
@@ -283,77 +278,50 @@ async fn fill_and_free(
     all: &[usize],
     rng: &mut SimRng,
 ) -> Result<(), SpaceError> {
-    let bytes = cluster.plan().options.wal_segment_bytes / VALUES_PER_SEGMENT;
+    let bytes = cluster.internals().plan().options.wal_segment_bytes / VALUES_PER_SEGMENT;
     if !fill(cluster, all[0], SEGMENTS, rng).await {
         return Ok(());
     }
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    sleep(secs(5)).await;
 
     // Shrink each disk until less than one value fits.
     for member in all {
-        let disk = cluster.disk(*member);
-        let capacity = disk.used_bytes() + if rng.chance(500) { 0 } else { rng.below(bytes) };
-        disk.set_faults(|faults| faults.capacity_bytes = capacity);
+        let slack_bytes = if rng.chance(500) { 0 } else { rng.below(bytes) };
+        cluster.begin(Fault::NoSpace { target: Target::Member(*member), slack_bytes, for_ms: 0 });
     }
-    tokio::time::sleep(Duration::from_millis(rng.below(3_000))).await;
+    sleep(millis(rng.below(3_000))).await;
 
     // A member must be able to restart on a full disk.
     if rng.chance(300) {
         let member = *rng.pick(all);
-        cluster.kill_and_hold(member, rng.chance(500));
-        cluster.release(member);
+        let down = if rng.chance(500) { cluster.power_cut(member) } else { cluster.crash(member) };
+        down.end();
         wait_for_all(cluster, &[member], "does not start on a full disk", |member| {
-            cluster.server(member).is_some()
+            cluster.internals().server(member).is_some()
         })
         .await?;
     }
 
     // Do what the runbook tells an operator: delete, compact, and perhaps defragment.
-    let mut deleted = Err(Error::Stopped);
-    for _ in 0..10 {
-        wait_for_leader(cluster, all).await;
-        deleted = call(cluster, all[0], delete_all).await;
-        if deleted.is_ok() {
-            break;
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
+    wait_for_leader(cluster.internals(), all).await;
+    let deleted = retry(DELETE_TIMEOUT, async || delete_all(cluster.client(all[0])).await).await;
     deleted.map_err(SpaceError::DeleteFailed)?;
     for member in all {
         if rng.chance(300) {
-            defragment(cluster, *member).await;
+            let _may_fail = cluster.client(*member).defragment().await;
         }
     }
 
     wait_for_space(cluster, all).await?;
-    cluster.event_log().reach("space reclaimed on full disks");
+    cluster.internals().event_log().reach("space reclaimed on full disks");
     Ok(())
 }
 
-async fn put_all(server: Handle, values: Vec<Vec<u8>>) -> Result<(), Error> {
-    for (number, value) in values.into_iter().enumerate() {
-        let key = format!("filler/{number}").into();
-        let put = api::PutRequest { key, value: value.into(), ..Default::default() };
-        server.kv.put(&Caller::anonymous(), put).await?;
-    }
-    Ok(())
-}
-
-/// Deletes the keys that `put_all` has written, and compacts them away.
-async fn delete_all(server: Handle) -> Result<(), Error> {
-    let key = "filler/".into();
-    let range_end = "filler0".into();
-    let delete = api::DeleteRangeRequest { key, range_end, prev_kv: false };
-    server.kv.delete_range(&Caller::anonymous(), delete).await?;
-    compact(server).await
-}
-
-/// Compacts at the current revision, succeeding if it is already compacted.
-async fn compact(server: Handle) -> Result<(), Error> {
-    let compaction =
-        api::CompactionRequest { revision: server.status.header().revision, physical: false };
-    match server.kv.compact(&Caller::anonymous(), compaction).await {
-        Ok(_) | Err(Error::Compacted) => Ok(()),
-        Err(error) => Err(error),
+/// Deletes the keys that `fill` has written, and compacts them away.
+async fn delete_all(client: Client) -> Result<(), Error> {
+    let revision = client.delete_prefix("filler/").await?;
+    match client.compact(revision).await {
+        Err(error) if error.is(detcd_proto::Error::Compacted) => Ok(()),
+        compacted => compacted,
     }
 }

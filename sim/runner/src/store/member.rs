@@ -10,7 +10,7 @@ use prost::Message;
 use sim_check::guarantee::{Finding, Guarantee};
 use sim_check::history::{Context, Entry, Limits, Window};
 use sim_cluster::event_log::SharedEventLog;
-use sim_cluster::members::cluster::EPOCH;
+use sim_cluster::launcher::EPOCH;
 use sim_machine::clock::SimClock;
 use sim_machine::directories::DATA_DIR;
 use sim_machine::disk::SimDisk;

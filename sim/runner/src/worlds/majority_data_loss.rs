@@ -5,32 +5,22 @@
 //! Each value is random, so the check searches the raw bytes of all files for it, and uses no code
 //! of the server. The faults derive from the seed, and are not in the plan.
 
-use detcd_env::log::MemOutput;
-use detcd_env::recorder::NoRecorder;
-use detcd_env::{Disk, Env};
+use detcd_env::Disk;
 use detcd_proto::etcdserverpb::PutRequest;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use futures::executor::block_on;
-use madsim::runtime::Handle;
-use madsim::task::NodeId;
-use sim_check::guarantee::{Guarantee, Violation};
+use sim_check::guarantee::Guarantee;
 use sim_check::outcome::Outcome;
 use sim_cluster::event_log::SharedEventLog;
-use sim_cluster::members::cluster::EPOCH;
-use sim_cluster::members::host::{Machine, spawn_on};
-use sim_cluster::network::addresses::{channel, client_url, peer_address, peer_url};
-use sim_cluster::network::sockets;
-use sim_machine::clock::SimClock;
+use sim_cluster::launcher::{Exit, Launch, Machine, Observer, founder};
+use sim_cluster::network::addresses::channel;
 use sim_machine::directories::DATA_DIR;
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskFaults;
 use sim_machine::random::SimRng;
-use sim_machine::secrets::SimSecrets;
 use sim_machine::timer::{sleep, timeout};
 use sim_plan::Plan;
 use sim_plan::options::Options;
-use sim_plan::settings;
-use sim_settings::Start;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,19 +32,25 @@ const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 /// previous one is committed.
 const PUT_PAUSE: Duration = Duration::from_millis(30);
 
-/// The machine of one member. It outlives the member's processes.
-struct Host {
-    node: NodeId,
-    disk: SimDisk,
-    log: MemOutput,
+/// Traces the exit of a member. That is no violation here: a member that halts or refuses to start
+/// loses no data.
+struct ExitTracer {
+    member: usize,
+    event_log: SharedEventLog,
+}
+
+impl Observer for ExitTracer {
+    fn exited(&self, Exit { code, last_line }: &Exit) {
+        self.event_log.line(format_args!("m{} exits with {code}: {last_line}", self.member));
+    }
 }
 
 /// The three members of a run, and the puts that they have acknowledged.
 struct World {
-    options: Options,
+    options: Arc<Options>,
     event_log: SharedEventLog,
     rng: SimRng,
-    hosts: Vec<Host>,
+    machines: Vec<Machine>,
     /// Maps the middle eight bytes of each acknowledged value to the number of its put. These bytes
     /// are random, so they appear unchanged even in a compressed data file.
     puts: BTreeMap<[u8; 8], usize>,
@@ -62,24 +58,14 @@ struct World {
 
 /// Executes a plan with `majority_data_loss`.
 pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
-    let event_log = SharedEventLog::new(Default::default(), 0, keep_trace);
-    sockets::begin(plan.seed, &plan.options);
-    let world = World::new(&plan, event_log.clone());
-
-    let runtime = Handle::current();
-    let operator = runtime.create_node().name("operator").ip([10, 0, 1, 1].into()).build();
-    operator.spawn(world.execute()).await.expect("operator panicked");
-    runtime.kill(operator.id());
-    // madsim frees a killed task only when it is next due to run, so let some time pass.
-    tokio::time::sleep(Duration::from_secs(1)).await;
-
-    let mut outcome = event_log.outcome(plan);
+    let operate = |event_log| World::new(&plan, event_log).execute();
+    let mut outcome = super::simulate(&plan, keep_trace, operate).await;
     outcome.totals.majority_data_loss_runs = 1;
     outcome
 }
 
 impl World {
-    /// Creates the nodes and disks of the members, with random checkpoint and segment sizes.
+    /// Creates the machines of the members, with random checkpoint and segment sizes.
     fn new(plan: &Plan, event_log: SharedEventLog) -> World {
         let mut rng = SimRng::new(plan.seed, "beyond raft");
         let options = Options {
@@ -90,26 +76,18 @@ impl World {
             ..Options::production(MEMBERS)
         };
 
-        let runtime = Handle::current();
-        let mut hosts = Vec::new();
-        for member in 0..MEMBERS {
-            let node = runtime.create_node().name(format!("m{member}"));
-            hosts.push(Host {
-                node: node.ip(peer_address(member).ip()).build().id(),
-                disk: SimDisk::new(plan.seed, &format!("disk/{member}"), DiskFaults::none()),
-                log: MemOutput::default(),
-            });
-        }
-        World { options, event_log, rng, hosts, puts: BTreeMap::new() }
+        let machine = |member| Machine::new(member, plan.seed, DiskFaults::none(), &event_log);
+        let machines = (0..MEMBERS).map(machine).collect();
+        World { options: Arc::new(options), event_log, rng, machines, puts: BTreeMap::new() }
     }
 
     /// Writes data, damages the disks, lets the members repair themselves, and checks what is left.
     async fn execute(mut self) {
         // Write in two rounds, so that a rollback to `old_disks` loses the second one.
-        let empty_disk = self.hosts[0].disk.durable_image();
+        let empty_disk = self.machines[0].disk.durable_image();
         self.run_cluster().await;
         let old_disks: Vec<SimDisk> =
-            self.hosts.iter().map(|host| host.disk.durable_image()).collect();
+            self.machines.iter().map(|machine| machine.disk.durable_image()).collect();
         self.run_cluster().await;
 
         // The first two members are always hit, and start first, so that they can be a majority.
@@ -180,45 +158,16 @@ impl World {
     }
 
     /// Starts a process of `member` on its existing disk.
-    fn start(&mut self, member: usize) {
-        let host = &self.hosts[member];
-        let seed = self.rng.next();
-        let env = Env {
-            clock: Arc::new(SimClock::new(EPOCH + Duration::from_nanos(self.event_log.now()))),
-            disk: Arc::new(host.disk.clone()),
-            seed,
-            secrets: Arc::new(SimSecrets::new(!seed)),
-            recorder: Arc::new(NoRecorder),
-        };
-        let start = Start {
-            name: format!("m{member}"),
-            client_url: client_url(member),
-            peer_urls: vec![peer_url(member)],
-            peer_ports: vec![peer_address(member).port()],
-            cluster: (0..MEMBERS).map(|peer| (format!("m{peer}"), vec![peer_url(peer)])).collect(),
-            token: settings::TOKEN,
-            ..Start::default()
-        };
-        let flags = sim_settings::flags(&self.options, &start);
-        let mut machine = Machine::new(member, &self.options, env, self.event_log.clone());
-        machine.outputs[0] = host.log.clone();
-
-        // An exit is not a violation here: a member that halts or refuses to start loses no data.
-        let event_log = self.event_log.clone();
-        let node = Handle::current().get_node(host.node).expect("node should exist");
-        spawn_on(&node, move || async move {
-            let (code, last_line) = machine.run(flags).await;
-            event_log.line(format_args!("m{member} exits with {code}: {last_line}"));
-        });
+    fn start(&self, member: usize) {
+        let launch = Launch::new(self.options.clone(), &founder(member, &[0, 1, 2]));
+        let observer = Box::new(ExitTracer { member, event_log: self.event_log.clone() });
+        self.machines[member].launch(Launch { observer, ..launch });
     }
 
-    /// Cuts the power of all members. Their nodes come back without a process, until `start`.
+    /// Cuts the power of all members. They stay down until `start`.
     fn cut_power(&self) {
-        let runtime = Handle::current();
-        for host in &self.hosts {
-            runtime.kill(host.node);
-            host.disk.power_cut();
-            runtime.restart(host.node);
+        for machine in &self.machines {
+            machine.cut_power();
         }
     }
 
@@ -226,12 +175,12 @@ impl World {
     fn replace_disk(&self, member: usize, other: &SimDisk, description: &str) {
         self.event_log.line(format_args!("the disk of m{member} is {description}"));
         self.event_log.lock().totals.faults += 1;
-        self.hosts[member].disk.roll_back_to(other);
+        self.machines[member].disk.roll_back_to(other);
     }
 
     /// Picks a random file of a member, and flips a bit in it, truncates it, or deletes it.
     fn damage_file(&mut self, member: usize) {
-        let disk = &self.hosts[member].disk;
+        let disk = &self.machines[member].disk;
         let files = files_below(disk, &Path::new(DATA_DIR).join("member"));
         let (path, bytes) = self.rng.pick(&files);
         // Stay out of the preallocated zeros at the end of the file.
@@ -263,7 +212,7 @@ impl World {
     /// The puts whose values are in the files with this suffix, anywhere in the data directory.
     fn puts_in(&self, member: usize, suffix: &str) -> BTreeSet<usize> {
         let mut puts = BTreeSet::new();
-        for (path, bytes) in files_below(&self.hosts[member].disk, Path::new(DATA_DIR)) {
+        for (path, bytes) in files_below(&self.machines[member].disk, Path::new(DATA_DIR)) {
             if path.to_string_lossy().ends_with(suffix) {
                 puts.extend(bytes.windows(8).filter_map(|word| self.puts.get(word)));
             }
@@ -281,7 +230,7 @@ impl World {
         }
 
         for (member, puts) in readable.iter().enumerate() {
-            let log = self.hosts[member].log.text();
+            let log = self.machines[member].outputs[0].text();
             if log.contains("set the old files aside") {
                 self.event_log.mark_exercised(Guarantee::RepairKeepsData);
                 self.event_log.reach("files set aside after majority data loss");
@@ -293,12 +242,7 @@ impl World {
             let lost: Vec<&usize> = puts.difference(&left).collect();
             if !lost.is_empty() && !before_quarantine.contains("snapshot installed") {
                 let text = format!("m{member} had the puts {lost:?}, and now no disk has them");
-                let at = Some(self.event_log.now());
-                self.event_log.record_violation(Violation::new(
-                    Guarantee::RepairKeepsData,
-                    at,
-                    text,
-                ));
+                self.event_log.fail(Guarantee::RepairKeepsData, text);
             }
         }
     }

@@ -5,96 +5,98 @@
 //! members refuse to start or reject each other, the operator follows their advice and has the
 //! empty ones join. Every member must then serve the backup's data.
 
-use detcd_env::MemDisk;
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::mvccpb::KeyValue;
-use detcd_server::Caller;
-use detcd_storage::{BackupFile, RestoreOptions, restore};
-use madsim::runtime::{Handle, NodeHandle};
 use sim_check::guarantee::{Guarantee, Violation};
-use sim_cluster::event_log::SharedEventLog;
-use sim_cluster::members::cluster::Cluster;
-use sim_cluster::members::host::{Machine, spawn_on, unobserved};
-use sim_cluster::network::addresses::{channel, client_url, peer_address, peer_url};
-use sim_machine::clock::SimClock;
-use sim_machine::directories::DATA_DIR;
+use sim_cluster::caller::Caller;
+use sim_cluster::clients::backups;
+use sim_cluster::launcher::{Launch, Machine, founder};
+use sim_cluster::members::restore::restored_disk;
+use sim_cluster::network::addresses::channel;
+use sim_machine::disk::SimDisk;
+use sim_machine::disk::faults::DiskFaults;
 use sim_machine::random::SimRng;
 use sim_machine::timer;
 use sim_plan::options::Options;
-use sim_plan::settings;
 use sim_settings::Start;
-use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The members of the new cluster. Their addresses come after those of all other members.
-const MEMBERS: [usize; 3] = [100, 101, 102];
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of attempts to read from a member, an election timeout apart.
 const ATTEMPTS_MAX: usize = 30;
 
-/// One host of the new cluster.
-struct Host {
-    member: usize,
-    event_log: SharedEventLog,
-    node: NodeHandle,
-    disk: MemDisk,
-    /// The process has exited, as it does if it refuses to start, and must be started again.
-    has_exited: Arc<AtomicBool>,
-}
+/// The machines of the new cluster. The restored ones come first.
+type Machines = [Machine; 3];
 
-/// Restores a backup of `source` on `restored` of three members. Runs on the operator's node.
+/// Restores a backup of `source` on `restored` of three members.
 pub(crate) async fn run(
-    cluster: &Cluster,
+    mut operator: Caller,
     source: usize,
     restored: usize,
 ) -> Result<(), Violation> {
+    let cluster = operator.cluster.clone();
+    operator.timeout = 10 * ELECTION_TIMEOUT;
+
     // The check is skipped, not failed, if the source can't provide its keys and a backup.
     let Some(saved) = read(source, 0).await else { return Ok(()) };
-    let backup = timer::timeout(10 * ELECTION_TIMEOUT, take_backup(cluster, source)).await;
-    let Ok(Some(backup)) = backup else { return Ok(()) };
+    let Ok(backup) = backups::save(&mut operator, source).await else { return Ok(()) };
 
     // An empty backup has nothing to lose, and a compacted revision can't be compared.
     if saved.keys.is_empty() || read(source, saved.revision).await.is_none() {
         return Ok(());
     }
 
-    let mut rng = SimRng::new(cluster.plan().seed, "partial restore");
-    let mut members = MEMBERS.map(|member| Host::new(member, cluster.event_log().clone()));
-    for host in &members[..restored] {
-        host.restore(&backup).await;
+    let machines: Machines = std::array::from_fn(|_| cluster.spare_machine());
+    let _running = machines.each_ref().map(Machine::kill_on_drop);
+    for machine in &machines[..restored] {
+        let disk = restored_disk(&backup, machine.number, &numbers(&machines)).await;
+        machine.disk.roll_back_to(&disk.expect("the backup should be valid"));
     }
-    for host in &members {
-        let delay_ms = if rng.chance(500) { rng.below(4_000) } else { 0 };
-        host.start(/* joins */ false, Duration::from_millis(delay_ms), rng.next());
-    }
+    start_in_any_order(&machines, SimRng::new(cluster.plan().seed, "partial restore")).await;
 
-    // Give the members time to elect a leader and to compare their states.
-    tokio::time::sleep(12 * ELECTION_TIMEOUT).await;
-    for host in &members {
-        if host.has_exited.load(Ordering::Relaxed) {
-            let is_restored = host.member < MEMBERS[0] + restored;
-            if is_restored {
-                cluster.event_log().reach("restored member exited: a cluster exists");
-            } else {
-                cluster.event_log().reach("empty member exited: a peer was restored");
-            }
+    for (position, _) in machines.iter().enumerate().filter(|(_, it)| !it.is_running()) {
+        if position < restored {
+            cluster.event_log().reach("restored member exited: a cluster exists");
+        } else {
+            cluster.event_log().reach("empty member exited: a peer was restored");
         }
     }
 
-    let compared = compare(&mut members, restored, &saved, &mut rng).await;
-    for host in &members {
-        Handle::current().kill(host.node.id());
-    }
-
-    let Err(RestoreViolation { guarantee, reason }) = compared else {
+    let Err(RestoreViolation { guarantee, reason }) = compare(&machines, restored, &saved).await
+    else {
         cluster.event_log().reach("backup restored on some members");
         return Ok(());
     };
     let text = format!("a backup was restored on {restored} of 3 members, and {reason}");
     Err(Violation::new(guarantee, Some(cluster.event_log().now()), text))
+}
+
+/// Starts the members at random times, and gives them time to elect a leader and to compare their
+/// states.
+async fn start_in_any_order(machines: &Machines, mut rng: SimRng) {
+    let starts = machines.iter().map(|machine| {
+        let delay_ms = if rng.chance(500) { rng.below(4_000) } else { 0 };
+        async move {
+            timer::sleep(Duration::from_millis(delay_ms)).await;
+            start(machine, machines, /* joins */ false);
+        }
+    });
+    let starts = futures::future::join_all(starts);
+    futures::future::join(starts, timer::sleep(12 * ELECTION_TIMEOUT)).await;
+}
+
+/// Starts a member. With `joins`, it joins an existing cluster.
+fn start(machine: &Machine, machines: &Machines, joins: bool) {
+    let options = Options { wal_segment_bytes: 1 << 16, ..Options::production(machines.len()) };
+    let start = Start { joins, ..founder(machine.number, &numbers(machines)) };
+    machine.kill();
+    machine.launch(Launch::new(Arc::new(options), &start));
+}
+
+fn numbers(machines: &Machines) -> [usize; 3] {
+    machines.each_ref().map(|machine| machine.number)
 }
 
 /// A guarantee that the new cluster has broken.
@@ -114,24 +116,26 @@ struct Keyspace {
 /// Checks that the restored members serve the backup's data or nothing. Then wipes the other
 /// members and lets them join, after which all members must serve that data.
 async fn compare(
-    members: &mut [Host],
+    machines: &Machines,
     restored: usize,
     saved: &Keyspace,
-    rng: &mut SimRng,
 ) -> Result<(), RestoreViolation> {
-    for host in &members[..restored] {
-        serves(host.member, saved).await?;
+    for machine in &machines[..restored] {
+        serves(machine.number, saved).await?;
     }
 
-    for host in &mut members[restored..] {
-        host.wipe();
+    for machine in &machines[restored..] {
+        machine.kill();
+        machine.disk.roll_back_to(&SimDisk::new(0, "empty", DiskFaults::none()));
     }
 
-    let mut missing: Vec<usize> = MEMBERS.to_vec();
+    let mut missing = numbers(machines).to_vec();
     for _ in 0..ATTEMPTS_MAX {
-        for (number, host) in members.iter_mut().enumerate() {
-            let joins = number >= restored;
-            host.keep_running(joins, rng.next());
+        // A supervisor starts each process again that has ended.
+        for (position, machine) in machines.iter().enumerate() {
+            if !machine.is_running() {
+                start(machine, machines, /* joins */ position >= restored);
+            }
         }
         tokio::time::sleep(ELECTION_TIMEOUT).await;
         for member in missing.clone() {
@@ -160,111 +164,6 @@ async fn serves(member: usize, saved: &Keyspace) -> Result<bool, RestoreViolatio
         return Err(RestoreViolation { guarantee: Guarantee::BackupIsExact, reason });
     }
     Ok(served.is_some())
-}
-
-impl Host {
-    fn new(member: usize, event_log: SharedEventLog) -> Host {
-        let runtime = Handle::current();
-        let node = runtime.create_node().name(format!("m{member}"));
-        let node = node.ip(peer_address(member).ip()).build();
-        Host { member, event_log, node, disk: MemDisk::new(), has_exited: Arc::default() }
-    }
-
-    /// The start settings of this member. With `joins`, it joins an existing cluster.
-    fn config(&self, joins: bool) -> Start {
-        Start {
-            name: format!("m{}", self.member),
-            client_url: client_url(self.member),
-            peer_urls: vec![peer_url(self.member)],
-            peer_ports: vec![peer_address(self.member).port()],
-            cluster: MEMBERS.map(|peer| (format!("m{peer}"), vec![peer_url(peer)])).to_vec(),
-            token: settings::TOKEN,
-            joins,
-            ..Start::default()
-        }
-    }
-
-    /// Restores `backup` into the data directory on this host's disk.
-    async fn restore(&self, backup: &[u8]) {
-        let path = Path::new("/backup.db");
-        self.disk.set_contents(path, backup.to_vec());
-
-        let config = self.config(/* joins */ false);
-        let options = RestoreOptions {
-            name: config.name,
-            initial_cluster: config.cluster,
-            initial_cluster_token: config.token.into(),
-            initial_advertise_peer_urls: config.peer_urls,
-            data_dir: DATA_DIR.into(),
-            wal_dir: None,
-            skip_hash_check: false,
-            bump_revision: None,
-        };
-        let file = BackupFile::open(&self.disk, path, /* skip_hash */ false)
-            .await
-            .expect("backup should be readable");
-        restore(Arc::new(self.disk.clone()), &file, &options)
-            .await
-            .expect("restore should succeed");
-    }
-
-    /// Starts the member's process after `delay`. Sets `has_exited` when the process exits.
-    fn start(&self, joins: bool, delay: Duration, seed: u64) {
-        let config = self.config(joins);
-        let member = self.member;
-        let disk = self.disk.clone();
-        let has_exited = self.has_exited.clone();
-        let event_log = self.event_log.clone();
-
-        spawn_on(&self.node, move || async move {
-            tokio::time::sleep(delay).await;
-            let clock = Arc::new(SimClock::new(Duration::from_secs(1_800_000_000)));
-            let options =
-                Options { wal_segment_bytes: 1 << 16, ..Options::production(MEMBERS.len()) };
-            let machine = Machine::new(member, &options, unobserved(clock, disk, seed), event_log);
-            machine.run(sim_settings::flags(&options, &config)).await;
-            has_exited.store(true, Ordering::Relaxed);
-        });
-    }
-
-    /// Starts the member again if its process has ended, as a supervisor does.
-    fn keep_running(&mut self, joins: bool, seed: u64) {
-        if self.has_exited.swap(false, Ordering::Relaxed) {
-            self.reboot();
-            self.start(joins, Duration::ZERO, seed);
-        }
-    }
-
-    /// Restarts the node, which kills any tasks that the previous process has left behind.
-    fn reboot(&mut self) {
-        let runtime = Handle::current();
-        runtime.kill(self.node.id());
-        runtime.restart(self.node.id());
-        self.node = runtime.get_node(self.node.id()).expect("node should exist");
-    }
-
-    /// Kills the process and wipes its disk. The next `keep_running` restarts it.
-    fn wipe(&mut self) {
-        self.reboot();
-        self.disk = MemDisk::new();
-        self.has_exited.store(true, Ordering::Relaxed);
-    }
-}
-
-/// Downloads a backup from `member`. Returns `None` if that fails.
-async fn take_backup(cluster: &Cluster, member: usize) -> Option<Vec<u8>> {
-    let mut pieces = cluster.server(member)?.maintenance.backup(&Caller::anonymous()).await.ok()?;
-    let mut file = Vec::new();
-    while let Some(piece) = pieces.recv().await {
-        let piece = piece.ok()?;
-        file.extend_from_slice(&piece.bytes);
-
-        // A complete backup is a whole number of 512-byte blocks, followed by a SHA-256 digest.
-        if piece.remaining == 0 && file.len() % 512 == 32 {
-            return Some(file);
-        }
-    }
-    None
 }
 
 /// Reads all keys at `revision`, where 0 means the newest. Returns `None` if the read fails.

@@ -1,24 +1,18 @@
 //! Cuts and restores the network links of a cluster.
 
 use super::Cluster;
-use crate::network::sockets::{self, Undo};
+use crate::network::sockets;
+use crate::owned::Undo;
 use madsim::task::NodeId;
 use sim_check::causes::Cause;
 use sim_plan::fault::Direction;
 use std::collections::BTreeMap;
 
 /// A directed link: the sending node, and the receiving node.
-type Link = (NodeId, NodeId);
+pub type Link = (NodeId, NodeId);
 
-/// All links that were ever cut, by the [`sort_key`]s of their two nodes.
-pub(super) type Cuts = BTreeMap<(u64, u64), Cut>;
-
-/// A directed link, and the number of faults that cut it now.
-pub(super) struct Cut {
-    from: NodeId,
-    to: NodeId,
-    faults: u32,
-}
+/// The number of faults that cut each link.
+pub(super) type Cuts = BTreeMap<Link, i32>;
 
 impl Cluster {
     /// The links for these `(from, to)` pairs of members. Pairs with an unknown member are skipped.
@@ -27,7 +21,7 @@ impl Cluster {
         pairs
             .iter()
             .filter(|(from, to)| *from < members.len() && *to < members.len())
-            .map(|(from, to)| (members[*from].node, members[*to].node))
+            .map(|(from, to)| (members[*from].machine.node, members[*to].machine.node))
             .collect()
     }
 
@@ -53,51 +47,38 @@ impl Cluster {
 
     /// The links between a member and the node of one client, both ways.
     pub fn links_to_client(&self, member: usize, client: NodeId) -> [Link; 2] {
-        let node = self.inner.members[member].node;
+        let node = self.inner.members[member].machine.node;
         [(client, node), (node, client)]
     }
 
-    /// Cuts links. A link stays cut until each `cut` of it is matched by a `reconnect`.
-    pub fn cut(&self, links: &[Link]) {
-        let mut cuts = self.inner.cuts.lock();
-        for &(from, to) in links {
-            let cut = cut_of(&mut cuts, from, to);
-            cut.faults += 1;
-            if cut.faults == 1 {
+    /// Cuts links. A link stays cut until every fault that has cut it is undone.
+    pub fn cut(&self, links: Vec<Link>) -> Undo {
+        for &(from, to) in &links {
+            if self.count_cut((from, to), 1) == 1 {
                 self.clog(from, to);
             }
         }
+
+        self.undo(move |cluster| {
+            for (from, to) in links {
+                if cluster.count_cut((from, to), -1) == 0 {
+                    cluster.unclog(from, to);
+                }
+            }
+        })
     }
 
-    /// Undoes one `cut` of each link.
-    pub fn reconnect(&self, links: &[Link]) {
+    /// Changes the number of faults that cut a link, and returns the new number.
+    fn count_cut(&self, link: Link, change: i32) -> i32 {
         let mut cuts = self.inner.cuts.lock();
-        for &(from, to) in links {
-            let cut = cut_of(&mut cuts, from, to);
-            cut.faults = cut.faults.saturating_sub(1);
-            if cut.faults == 0 {
-                self.unclog(from, to);
-            }
-        }
+        let count = cuts.entry(link).or_default();
+        *count += change;
+        *count
     }
 
     /// Drops the connection attempts of a member, until the guard is dropped.
     pub fn block_dialing(&self, member: usize) -> Undo {
-        sockets::block_dialing(self.inner.members[member].node)
-    }
-
-    /// Restores every link among `members` and the clients, whatever cut it.
-    pub fn heal_links(&self, members: &[usize]) {
-        let mut healed = self.client_nodes();
-        healed.extend(members.iter().map(|member| self.inner.members[*member].node));
-
-        let mut cuts = self.inner.cuts.lock();
-        for cut in cuts.values_mut() {
-            if healed.contains(&cut.from) && healed.contains(&cut.to) {
-                cut.faults = 0;
-                self.unclog(cut.from, cut.to);
-            }
-        }
+        sockets::block_dialing(self.inner.members[member].machine.node)
     }
 
     /// Blocks a link. If it connects two members, the cut is recorded in the ledger of causes.
@@ -121,16 +102,6 @@ impl Cluster {
 
     /// The member that runs on a node; `None` for the node of a client.
     fn member_on(&self, node: NodeId) -> Option<usize> {
-        self.inner.members.iter().position(|member| member.node == node)
+        self.inner.members.iter().position(|member| member.machine.node == node)
     }
-}
-
-/// The entry of a link, which is created if it is missing.
-fn cut_of(cuts: &mut Cuts, from: NodeId, to: NodeId) -> &mut Cut {
-    cuts.entry((sort_key(from), sort_key(to))).or_insert(Cut { from, to, faults: 0 })
-}
-
-/// The number inside a node ID, which madsim shows only as text.
-fn sort_key(node: NodeId) -> u64 {
-    node.to_string().parse().expect("a node's id is a number")
 }

@@ -11,7 +11,7 @@ use detcd_proto::mvccpb::KeyValue;
 use detcd_server::{Caller, Handle, ServerConfig};
 use futures::future::try_join_all;
 use sim_cluster::event_log::images::AnyError;
-use sim_cluster::members::cluster::EPOCH;
+use sim_cluster::launcher::EPOCH;
 use sim_machine::clock::SimClock;
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskFaults;

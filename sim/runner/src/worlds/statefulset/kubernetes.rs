@@ -1,33 +1,24 @@
 //! The part of Kubernetes that the members see: the API server, and the pods with their volumes.
 
 use super::observer::Observer;
+use detcd_env::ProcessSignal;
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_env::{Env, ProcessSignal};
 use detcd_server::{Kubernetes, KubernetesError};
 use futures::future::BoxFuture;
 use madsim::net::NetSim;
-use madsim::runtime::Handle;
-use madsim::task::NodeId;
-use sim_check::guarantee::Guarantee;
 use sim_cluster::event_log::SharedEventLog;
-use sim_cluster::members::cluster::{EPOCH, healthy_disk};
-use sim_cluster::members::host::{Machine, spawn_on};
-use sim_cluster::network::addresses::{client_url, peer_address};
+use sim_cluster::launcher::{Launch, Machine, founder};
+use sim_cluster::members::cluster::healthy_disk;
 use sim_cluster::network::host_names::{pod_name, pod_url};
-use sim_machine::clock::SimClock;
-use sim_machine::disk::SimDisk;
-use sim_machine::random::SimRng;
-use sim_machine::secrets::SimSecrets;
+use sim_machine::disk::{SimDisk, Stall, Stalled};
 use sim_machine::time::{Nanos, SECOND};
 use sim_machine::timer::sleep;
 use sim_plan::Plan;
 use sim_plan::options::Options;
-use sim_plan::settings;
 use sim_settings::Start;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
 
 /// Maximum number of replicas in a run.
 pub(super) const PODS_MAX: usize = 5;
@@ -81,10 +72,9 @@ impl Kubernetes for ApiServer {
 
 /// A pod and its volume, which outlive its processes.
 struct Pod {
-    node: NodeId,
-    volume: SimDisk,
-    /// Sends signals to its process, and is closed once that has exited. `None` while it is down.
-    process: Option<mpsc::Sender<ProcessSignal>>,
+    machine: Machine,
+    /// Whether the kubelet believes that a process is running.
+    has_process: bool,
     /// Whether the process has received SIGTERM.
     is_terminating: bool,
     /// No process starts before this time.
@@ -93,16 +83,17 @@ struct Pod {
 
 /// The StatefulSet of a run, with its faults.
 pub(super) struct StatefulSet {
-    options: Options,
+    options: Arc<Options>,
     event_log: SharedEventLog,
     observer: Observer,
-    rng: SimRng,
     api_server: Arc<ApiServer>,
     api_server_down_until: Nanos,
     pods: Vec<Pod>,
     empty_volume: SimDisk,
     /// The links that are cut, as their sending and receiving pods, and until when.
     cuts: BTreeMap<(usize, usize), Nanos>,
+    /// The stalls of volumes, and until when they last.
+    stalls: Vec<(Nanos, Stall)>,
     /// The time at which all faults so far will have ended.
     faults_end: Nanos,
 }
@@ -110,33 +101,22 @@ pub(super) struct StatefulSet {
 impl StatefulSet {
     /// Creates a StatefulSet with no replicas.
     pub(super) fn new(plan: &Plan, event_log: SharedEventLog, observer: Observer) -> StatefulSet {
-        let runtime = Handle::current();
         let mut pods = Vec::new();
         for pod in 0..PODS_MAX {
-            let node = runtime.create_node().name(format!("m{pod}"));
-            pods.push(Pod {
-                node: node.ip(peer_address(pod).ip()).build().id(),
-                volume: SimDisk::new(
-                    plan.seed,
-                    &format!("disk/{pod}"),
-                    healthy_disk(&plan.options),
-                ),
-                process: None,
-                is_terminating: false,
-                down_until: 0,
-            });
+            let machine = Machine::new(pod, plan.seed, healthy_disk(&plan.options), &event_log);
+            pods.push(Pod { machine, has_process: false, is_terminating: false, down_until: 0 });
         }
 
         StatefulSet {
-            options: plan.options.clone(),
+            options: Arc::new(plan.options.clone()),
             event_log,
             observer,
-            rng: SimRng::new(plan.seed, "statefulset/processes"),
             api_server: Arc::default(),
             api_server_down_until: 0,
-            empty_volume: pods[0].volume.durable_image(),
+            empty_volume: pods[0].machine.disk.durable_image(),
             pods,
             cuts: BTreeMap::new(),
+            stalls: Vec::new(),
             faults_end: 0,
         }
     }
@@ -169,20 +149,19 @@ impl StatefulSet {
     pub(super) fn reconcile(&mut self) {
         let now = self.event_log.now();
         self.api_server.objects().is_down = now < self.api_server_down_until;
+        self.stalls.retain(|(until, _)| *until > now);
         for ((from, to), _) in self.cuts.extract_if(.., |_, until| *until <= now) {
-            NetSim::current().unclog_link(self.pods[from].node, self.pods[to].node);
+            NetSim::current().unclog_link(self.pods[from].machine.node, self.pods[to].machine.node);
         }
 
         for pod in 0..PODS_MAX {
-            // A closed signal channel means that the process has exited.
-            if self.pods[pod].process.as_ref().is_some_and(|process| process.is_closed()) {
+            if self.pods[pod].has_process && !self.pods[pod].machine.is_running() {
                 self.kill(pod);
-                self.pods[pod].volume.kill();
                 self.keep_down(pod, RESTART_DELAY);
             }
 
-            let Pod { process, down_until, .. } = &self.pods[pod];
-            if process.is_none() && *down_until <= now && pod < self.replicas() {
+            let Pod { has_process, down_until, .. } = self.pods[pod];
+            if !has_process && down_until <= now && pod < self.replicas() {
                 self.start(pod);
             }
         }
@@ -203,7 +182,7 @@ impl StatefulSet {
     pub(super) fn cut_power(&mut self, pod: usize, time: Nanos) {
         self.event_log.line(format_args!("m{pod} loses power"));
         self.kill(pod);
-        self.pods[pod].volume.power_cut();
+        self.pods[pod].machine.cut_power();
         self.keep_down(pod, time);
     }
 
@@ -211,16 +190,14 @@ impl StatefulSet {
     pub(super) fn replace_volume(&mut self, pod: usize, time: Nanos) {
         self.cut_power(pod, time);
         self.event_log.line(format_args!("m{pod} gets an empty volume"));
-        self.pods[pod].volume.roll_back_to(&self.empty_volume);
+        self.pods[pod].machine.disk.roll_back_to(&self.empty_volume);
         self.observer.lost_volume(pod);
     }
 
     /// Sends SIGTERM to the process of a pod, once.
     pub(super) fn terminate(&mut self, pod: usize) {
-        let Pod { process: Some(process), is_terminating, .. } = &mut self.pods[pod] else {
-            return;
-        };
-        if !*is_terminating && process.try_send(ProcessSignal::Terminate).is_ok() {
+        let Pod { machine, is_terminating, .. } = &mut self.pods[pod];
+        if !*is_terminating && machine.signal(ProcessSignal::Terminate) {
             *is_terminating = true;
             self.event_log.line(format_args!("m{pod} gets SIGTERM"));
         }
@@ -228,15 +205,15 @@ impl StatefulSet {
 
     pub(super) fn stall_syncs(&mut self, pod: usize, time: Nanos) {
         self.event_log.line(format_args!("the syncs of m{pod} stall"));
-        self.fault_until(time);
-        self.pods[pod].volume.stall(Duration::from_nanos(time));
+        let until = self.fault_until(time);
+        self.stalls.push((until, self.pods[pod].machine.disk.stall(Stalled::Device)));
     }
 
     pub(super) fn cut_link(&mut self, from: usize, to: usize, time: Nanos) {
         self.event_log.line(format_args!("the link from m{from} to m{to} is cut"));
         let until = self.fault_until(time);
         self.cuts.insert((from, to), until);
-        NetSim::current().clog_link(self.pods[from].node, self.pods[to].node);
+        NetSim::current().clog_link(self.pods[from].machine.node, self.pods[to].machine.node);
     }
 
     pub(super) fn stop_api_server(&mut self, time: Nanos) {
@@ -251,13 +228,12 @@ impl StatefulSet {
         }
     }
 
-    /// Ends all tasks of a pod. Its node comes back without a process.
+    /// Ends all tasks of a pod.
     fn kill(&mut self, pod: usize) {
-        let Pod { node, process, is_terminating, .. } = &mut self.pods[pod];
-        *process = None;
+        let Pod { machine, has_process, is_terminating, .. } = &mut self.pods[pod];
+        *has_process = false;
         *is_terminating = false;
-        Handle::current().kill(*node);
-        Handle::current().restart(*node);
+        machine.kill();
     }
 
     /// Starts a process with the chart's flags, which list no other members.
@@ -265,45 +241,16 @@ impl StatefulSet {
         self.event_log.line(format_args!("m{pod} starts"));
         let start = Start {
             name: pod_name(pod),
-            client_url: client_url(pod),
             peer_urls: vec![pod_url(pod)],
-            peer_ports: vec![peer_address(pod).port()],
             cluster: vec![(pod_name(pod), vec![pod_url(pod)])],
-            token: settings::TOKEN,
-            ..Start::default()
-        };
-        let mut flags = sim_settings::flags(&self.options, &start);
-        flags.remove("max-learners");
-
-        let machine = self.machine(pod);
-        self.pods[pod].process = Some(machine.kill.clone());
-
-        let event_log = self.event_log.clone();
-        let node = Handle::current().get_node(self.pods[pod].node).expect("node should exist");
-        spawn_on(&node, move || async move {
-            let (code, last_line) = machine.run(flags).await;
-            event_log.line(format_args!("m{pod} exits with {code}"));
-            if code != 0 {
-                event_log.fail(Guarantee::NoSpuriousExit, format!("m{pod} fails: {last_line}"));
-            }
-        });
-    }
-
-    /// The machine of a pod's next process.
-    fn machine(&mut self, pod: usize) -> Machine {
-        let seed = self.rng.next();
-        let env = Env {
-            clock: Arc::new(SimClock::new(EPOCH + Duration::from_nanos(self.event_log.now()))),
-            disk: Arc::new(self.pods[pod].volume.clone()),
-            seed,
-            secrets: Arc::new(SimSecrets::new(!seed)),
-            recorder: self.observer.recorder(pod),
+            ..founder(pod, &[])
         };
 
-        let mut machine = Machine::new(pod, &self.options, env, self.event_log.clone());
-        machine.kubernetes = Some(self.api_server.clone());
-        let observer = self.observer.clone();
-        machine.on_start = Box::new(move |server| observer.started(pod, &server.handle()));
-        machine
+        let mut launch = Launch::new(self.options.clone(), &start);
+        launch.flags.remove("max-learners");
+        launch.kubernetes = Some(self.api_server.clone());
+        launch.observer = self.observer.of_pod(pod);
+        self.pods[pod].has_process = true;
+        self.pods[pod].machine.launch(launch);
     }
 }

@@ -10,12 +10,10 @@ mod observer;
 mod writers;
 
 use kubernetes::{PODS_MAX, StatefulSet};
-use madsim::runtime::Handle;
 use observer::Observer;
 use sim_check::guarantee::Guarantee;
 use sim_check::outcome::Outcome;
 use sim_cluster::event_log::SharedEventLog;
-use sim_cluster::network::sockets;
 use sim_cluster::owned::AbortOnDrop;
 use sim_machine::random::SimRng;
 use sim_machine::time::{MILLISECOND, Nanos, SECOND};
@@ -44,27 +42,14 @@ struct Operator {
 
 /// Executes a plan with `statefulset`.
 pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
-    let event_log = SharedEventLog::new(Default::default(), 0, keep_trace);
-    sockets::begin(plan.seed, &plan.options);
-
-    let observer = Observer::new(event_log.clone());
-    let set = StatefulSet::new(&plan, event_log.clone(), observer.clone());
-    let operator = Operator {
-        event_log: event_log.clone(),
-        rng: SimRng::new(plan.seed, "statefulset/operator"),
-        set,
-        observer,
-        replaced: None,
+    let operate = |event_log: SharedEventLog| {
+        let observer = Observer::new(event_log.clone());
+        let set = StatefulSet::new(&plan, event_log.clone(), observer.clone());
+        let rng = SimRng::new(plan.seed, "statefulset/operator");
+        Operator { event_log, rng, set, observer, replaced: None }.execute(plan.clone())
     };
 
-    let runtime = Handle::current();
-    let node = runtime.create_node().name("operator").ip([10, 0, 1, 1].into()).build();
-    node.spawn(operator.execute(plan.clone())).await.expect("operator panicked");
-    runtime.kill(node.id());
-    // madsim frees a killed task only when it is next due to run, so let some time pass.
-    tokio::time::sleep(Duration::from_secs(1)).await;
-
-    let mut outcome = event_log.outcome(plan);
+    let mut outcome = super::simulate(&plan, keep_trace, operate).await;
     outcome.totals.statefulset_runs = 1;
     outcome
 }

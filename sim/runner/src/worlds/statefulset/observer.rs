@@ -3,9 +3,10 @@
 
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::recorder::{Event, Recorder, RoleName};
-use detcd_server::Handle;
+use detcd_server::{Handle, Server};
 use sim_check::guarantee::Guarantee;
 use sim_cluster::event_log::SharedEventLog;
+use sim_cluster::launcher::{self, Exit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -42,13 +43,13 @@ impl Observer {
         self.reports.lock()
     }
 
-    /// The recorder for the processes of one pod.
-    pub(super) fn recorder(&self, pod: usize) -> Arc<dyn Recorder> {
-        Arc::new(PodRecorder { observer: self.clone(), pod })
+    /// Follows a process of one pod.
+    pub(super) fn of_pod(&self, pod: usize) -> Box<dyn launcher::Observer> {
+        Box::new(PodObserver { observer: self.clone(), pod })
     }
 
     /// Checks the IDs with which the server of a pod has started.
-    pub(super) fn started(&self, pod: usize, server: &Handle) {
+    fn started(&self, pod: usize, server: &Handle) {
         let cluster_id = server.settings.cluster_id;
         let id = server.settings.member_id;
         self.event_log.line(format_args!("m{pod} is member {id:x} of cluster {cluster_id:x}"));
@@ -100,12 +101,32 @@ impl Observer {
     }
 }
 
-struct PodRecorder {
+#[derive(Clone)]
+struct PodObserver {
     observer: Observer,
     pod: usize,
 }
 
-impl Recorder for PodRecorder {
+impl launcher::Observer for PodObserver {
+    fn recorder(&self, _seed: u64) -> Arc<dyn Recorder> {
+        Arc::new(self.clone())
+    }
+
+    fn started(&self, server: &Server) {
+        self.observer.started(self.pod, &server.handle());
+    }
+
+    fn exited(&self, Exit { code, last_line }: &Exit) {
+        let pod = self.pod;
+        let event_log = &self.observer.event_log;
+        event_log.line(format_args!("m{pod} exits with {code}"));
+        if *code != 0 {
+            event_log.fail(Guarantee::NoSpuriousExit, format!("m{pod} fails: {last_line}"));
+        }
+    }
+}
+
+impl Recorder for PodObserver {
     /// Tracks the membership, and checks that each term has one leader and each index one state.
     fn record(&self, event: &Event) {
         let pod = self.pod;

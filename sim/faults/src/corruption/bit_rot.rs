@@ -1,7 +1,7 @@
 //! Corrupts files on a member's disk: flips bits, and moves writes to the wrong place.
 
-use crate::wal_corruption;
-use crate::wal_corruption::{Place, WrittenFile};
+use super::wal;
+use super::wal::{Place, WrittenFile};
 use detcd_env::{Disk, SECTOR_BYTES};
 use detcd_state::mvcc::Location;
 use detcd_storage::data_file;
@@ -269,7 +269,7 @@ pub(crate) fn misdirect(
     rng: &mut SimRng,
 ) -> Option<MisdirectedWrite> {
     let disk = cluster.disk(member);
-    let mut files = wal_corruption::segments(&disk.durable_image());
+    let mut files = wal::segments(&disk.durable_image());
     let segment_count = files.len();
     for path in [".run", ".manifest"].iter().flat_map(|kind| checkpoint_files(disk, kind)) {
         let len = disk.durable_bytes(&path)?.len() as u64;

@@ -1,8 +1,13 @@
-//! Injects the faults that corrupt files on a disk. `crate::bit_rot` knows which places may be
-//! corrupted.
+//! Faults that corrupt files or memory. `bit_rot` and `wal` know which places may be corrupted, and
+//! `repairs` notices when a member has recovered.
 
-use crate::bit_rot::{self, MisdirectedWrite};
-use crate::wal_corruption::{self, Place};
+pub mod bit_rot;
+pub(crate) mod memory;
+pub mod repairs;
+pub mod wal;
+
+use crate::{disks, ms, sleep_ms};
+use bit_rot::MisdirectedWrite;
 use detcd_proto::etcdserverpb::PutRequest;
 use detcd_timeline::record::EventKind;
 use sim_check::history::calls::Request;
@@ -11,13 +16,8 @@ use sim_cluster::members::waiting::wait_until;
 use sim_cluster::probes::values;
 use sim_machine::random::SimRng;
 use sim_plan::fault::{Action, Damage, Fault};
-use std::time::Duration;
-
-fn ms(ms: u64) -> Duration {
-    Duration::from_millis(ms)
-}
-
-/// Executes an action whose fault corrupts files.
+use wal::Place;
+/// Executes an action whose fault corrupts files or memory.
 pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
     match &action.fault {
         Fault::CorruptDataFile { target, damage } => {
@@ -35,17 +35,7 @@ pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
         }
         Fault::CorruptIncomingSnapshot { target, within_ms, down_ms } => {
             let member = cluster.resolve(*target);
-            // Destroying the member's own checkpoints makes it likely to need a snapshot.
-            if let Some(down_ms) = *down_ms {
-                damage_checkpoints(cluster, action, member, down_ms).await;
-            }
-            let mut rng = corruption_rng(cluster, action);
-            let place =
-                bit_rot::corrupt_incoming_snapshot(cluster, member, ms(*within_ms), &mut rng).await;
-            if place.is_some() {
-                cluster.event_log().reach("incoming snapshot corrupted");
-            }
-            trace_damage(cluster, member, place);
+            damage_incoming_snapshot(cluster, action, member, *within_ms, *down_ms).await;
         }
         Fault::CorruptOutgoingSnapshot { target, within_ms } => {
             let member = cluster.resolve(*target);
@@ -73,16 +63,7 @@ pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
             misdirect_write(cluster, action, cluster.resolve(*target), *down_ms).await;
         }
         Fault::BitRot { target, down_ms } => {
-            let member = cluster.resolve(*target);
-            cluster.kill_and_hold(member, /* power_cut */ true);
-            let mut rng = corruption_rng(cluster, action);
-            let place = wal_corruption::damage_detectably(cluster, member, || {
-                wal_corruption::flip_wal_bit(cluster, member, &mut rng)
-            });
-            trace_damage(cluster, member, place);
-            bit_rot::corrupt_hint_files(cluster, member, &mut rng);
-            tokio::time::sleep(ms(*down_ms)).await;
-            cluster.release(member);
+            flip_wal_bit(cluster, action, cluster.resolve(*target), *down_ms).await;
         }
         Fault::ReadError { target, per_mille, down_ms } => {
             fail_reads_at_start(cluster, cluster.resolve(*target), *per_mille, *down_ms).await;
@@ -90,38 +71,78 @@ pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
         Fault::CorruptWal { target, down_ms } => {
             damage_log(cluster, action, cluster.resolve(*target), *down_ms).await;
         }
-        other => unreachable!("{other:?} corrupts no file"),
+        Fault::CorruptMemory { .. } => memory::corrupt(cluster, &action.fault).await,
+        Fault::Rollback { target } => copy_disk(cluster, cluster.resolve(*target)),
+        other => unreachable!("{other:?} has no implementation among the corruptions"),
     }
+}
+
+/// Saves a copy of a member's disk, to which the rollback check goes back after healing. A member
+/// that has not come up yet gets no copy.
+fn copy_disk(cluster: &Cluster, member: usize) {
+    let copy = cluster.disk(member).durable_image();
+    let mut state = cluster.state(member);
+    state.copy = if state.has_started { Some(copy) } else { None };
+}
+
+/// Flips a bit in the next snapshot that `member` receives.
+async fn damage_incoming_snapshot(
+    cluster: &Cluster,
+    action: &Action,
+    member: usize,
+    within_ms: u64,
+    down_ms: Option<u64>,
+) {
+    // Destroying the member's own checkpoints makes it likely to need a snapshot.
+    if let Some(down_ms) = down_ms {
+        damage_checkpoints(cluster, action, member, down_ms).await;
+    }
+
+    let mut rng = corruption_rng(cluster, action);
+    let place = bit_rot::corrupt_incoming_snapshot(cluster, member, ms(within_ms), &mut rng).await;
+    if place.is_some() {
+        cluster.event_log().reach("incoming snapshot corrupted");
+    }
+    trace_damage(cluster, member, place);
+}
+
+/// Flips a bit in the log of `member`, and damages its hint files, during a power cut of `down_ms`.
+async fn flip_wal_bit(cluster: &Cluster, action: &Action, member: usize, down_ms: u64) {
+    let _down = cluster.hold_down(member, /* power_cut */ true);
+    let mut rng = corruption_rng(cluster, action);
+    let place =
+        wal::damage_detectably(cluster, member, || wal::flip_wal_bit(cluster, member, &mut rng));
+    trace_damage(cluster, member, place);
+    bit_rot::corrupt_hint_files(cluster, member, &mut rng);
+    sleep_ms(down_ms).await;
 }
 
 /// Cuts the power of `member`, and restarts it after `down_ms`. Some of its reads fail until that
 /// start has succeeded or failed.
 async fn fail_reads_at_start(cluster: &Cluster, member: usize, per_mille: u64, down_ms: u64) {
-    cluster.kill_and_hold(member, /* power_cut */ true);
-    tokio::time::sleep(ms(down_ms)).await;
+    let down = cluster.hold_down(member, /* power_cut */ true);
+    sleep_ms(down_ms).await;
 
-    let disk = cluster.disk(member);
     let boots = cluster.boots(member);
     cluster.mark_damaged(member);
-    disk.set_faults(|faults| faults.read_error_per_mille = per_mille);
-    cluster.release(member);
+    let _failing = disks::set(cluster, member, |disk| &mut disk.read_error_per_mille, per_mille);
+    drop(down);
 
     wait_until(cluster, cluster.phase_end(), ms(1), || {
-        let has_ended = cluster.server(member).is_some() || cluster.state(member).has_exited;
+        let has_ended =
+            cluster.server(member).is_some() || cluster.machine(member).exit().is_some();
         cluster.boots(member) > boots && has_ended
     })
     .await;
-    disk.set_faults(|faults| faults.read_error_per_mille = 0);
 }
 
 /// Cuts the power of `member`, moves some sectors on its disk, and restarts it after `down_ms`.
 async fn misdirect_write(cluster: &Cluster, action: &Action, member: usize, down_ms: u64) {
-    cluster.kill_and_hold(member, /* power_cut */ true);
+    let _down = cluster.hold_down(member, /* power_cut */ true);
 
     let mut rng = corruption_rng(cluster, action);
-    let moved = wal_corruption::damage_detectably(cluster, member, || {
-        bit_rot::misdirect(cluster, member, &mut rng)
-    });
+    let moved =
+        wal::damage_detectably(cluster, member, || bit_rot::misdirect(cluster, member, &mut rng));
     if let Some(MisdirectedWrite { from, to }) = moved {
         cluster.event_log().line(format_args!(
             "m{member}: {} of {} is at {} of {}",
@@ -133,29 +154,27 @@ async fn misdirect_write(cluster: &Cluster, action: &Action, member: usize, down
         cluster.event_log().reach("write misdirected");
     }
 
-    tokio::time::sleep(ms(down_ms)).await;
-    cluster.release(member);
+    sleep_ms(down_ms).await;
 }
 
 /// Damages the log of `member` during a power cut of `down_ms`, or with `None` while it runs.
 async fn damage_log(cluster: &Cluster, action: &Action, member: usize, down_ms: Option<u64>) {
     let mut rng = corruption_rng(cluster, action);
     let is_down = down_ms.is_some();
+    let _down = is_down.then(|| cluster.hold_down(member, /* power_cut */ true));
     let description = if is_down {
-        cluster.kill_and_hold(member, /* power_cut */ true);
-        wal_corruption::damage_detectably(cluster, member, || {
-            wal_corruption::damage_log(cluster, member, is_down, &mut rng)
+        wal::damage_detectably(cluster, member, || {
+            wal::damage_log(cluster, member, is_down, &mut rng)
         })
     } else {
-        wal_corruption::damage_log(cluster, member, is_down, &mut rng)
+        wal::damage_log(cluster, member, is_down, &mut rng)
     };
     if let Some(description) = description {
         cluster.event_log().line(format_args!("m{member} has {description}"));
     }
 
     if let Some(down_ms) = down_ms {
-        tokio::time::sleep(ms(down_ms)).await;
-        cluster.release(member);
+        sleep_ms(down_ms).await;
     }
 }
 
@@ -189,7 +208,7 @@ async fn damage_value(cluster: &Cluster, action: &Action, member: usize, within_
 
 /// Damages all manifests or all data files of `member` during a power cut of `down_ms`.
 async fn damage_checkpoints(cluster: &Cluster, action: &Action, member: usize, down_ms: u64) {
-    cluster.kill_and_hold(member, /* power_cut */ true);
+    let _down = cluster.hold_down(member, /* power_cut */ true);
     let damage = match action.fault {
         Fault::CorruptCheckpoints { damage, .. } => damage,
         _ => Damage::FlippedBit,
@@ -199,8 +218,7 @@ async fn damage_checkpoints(cluster: &Cluster, action: &Action, member: usize, d
     {
         trace_damage(cluster, member, Some(place));
     }
-    tokio::time::sleep(ms(down_ms)).await;
-    cluster.release(member);
+    sleep_ms(down_ms).await;
 }
 
 /// The random stream that chooses where and how `action` damages files.
