@@ -5,6 +5,7 @@
 //! does what.
 
 mod commands;
+mod determinism;
 mod histories;
 mod incident;
 mod instrumented;

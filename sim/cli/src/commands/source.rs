@@ -1,0 +1,45 @@
+//! The argument that names a run: a plan file, an incident, flight recordings or a seed.
+
+use super::plan_args::PlanArgs;
+use crate::incident::Incident;
+use crate::recorded;
+use crate::what_if::{self, Change};
+use anyhow::Result;
+use clap::Args;
+use std::path::Path;
+
+#[derive(Args)]
+pub(super) struct Source {
+    /// A plan file, an incident such as no-leader-partition, or flight recordings
+    #[arg(required_unless_present = "seed", conflicts_with_all = ["seed", "PlanArgs"])]
+    pub(super) file: Option<String>,
+    /// Seed to generate the plan from
+    #[arg(long)]
+    seed: Option<u64>,
+    #[command(flatten)]
+    plans: PlanArgs,
+}
+
+impl Source {
+    pub(super) fn incident(&self) -> Result<Incident> {
+        self.incident_with(&mut Vec::new())
+    }
+
+    /// For recordings, this takes the client timeout out of `changes`, because it then describes
+    /// the original outage.
+    pub(super) fn incident_with(&self, changes: &mut Vec<Change>) -> Result<Incident> {
+        match self.seed {
+            Some(seed) => Ok(Incident::of_seed(self.plans.plans()?.generate(seed))),
+            None => {
+                let file = self.file.as_deref().expect("clap requires a file or a seed");
+                let path = Path::new(file);
+                if recorded::is_recording(path) {
+                    let timeout_ms = what_if::take_timeout_ms(changes);
+                    let text = recorded::plan_text(&[path.into()], timeout_ms)?;
+                    return Ok(Incident::parse(path, &text)?);
+                }
+                Ok(Incident::read(file)?)
+            }
+        }
+    }
+}
