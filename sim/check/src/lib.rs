@@ -24,10 +24,11 @@ pub mod causes;
 pub mod coverage;
 pub mod diagnosis;
 pub mod expectation;
-pub mod generator;
 pub mod guarantee;
 pub mod history;
 pub mod invariants;
 pub mod model;
 pub mod outcome;
 pub mod trace;
+
+pub use kv_model::generator;

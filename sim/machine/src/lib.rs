@@ -10,8 +10,9 @@ pub mod clock;
 pub mod directories;
 pub mod disk;
 pub mod heap;
-pub mod random;
 pub mod secrets;
 pub mod slow_steps;
 pub mod time;
 pub mod timer;
+
+pub use sim_random as random;

@@ -1,11 +1,11 @@
 //! A plan's client counts and request mix.
 
 use crate::options::{Mode, generate_quotas};
+use kv_model::generator;
 use serde::{Deserialize, Serialize};
 use sim_machine::random::SimRng;
 
-/// With this many keys or more, some transactions write or read a large part of them.
-pub const MANY_KEYS: u64 = 300;
+pub use kv_model::generator::{MANY_KEYS, Weights};
 
 /// The default for [`Workload::probe_ms`], and therefore the resolution of measured outages.
 pub const PROBE_MS: u64 = 100;
@@ -67,24 +67,17 @@ pub struct Workload {
     pub weights: Weights,
 }
 
-/// The relative frequency of each kind of request.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Weights {
-    /// Puts.
-    pub put: u64,
-    /// Reads of one key.
-    pub get: u64,
-    /// Reads of a range.
-    pub range: u64,
-    /// Deletions.
-    pub delete: u64,
-    /// Compare-and-swap transactions.
-    pub transaction: u64,
-    /// Compactions.
-    pub compact: u64,
-    /// Any call of KV, Lease, Auth, Cluster and Maintenance, with any fields.
-    pub any: u64,
+impl From<&Workload> for generator::Options {
+    fn from(workload: &Workload) -> generator::Options {
+        generator::Options {
+            keys: workload.keys,
+            weights: workload.weights.clone(),
+            users: workload.users,
+            many_roles: workload.many_roles,
+            large_values_per_mille: workload.large_values_per_mille,
+            reuse_per_mille: workload.reuse_per_mille,
+        }
+    }
 }
 
 impl Workload {

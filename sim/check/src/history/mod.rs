@@ -1,10 +1,10 @@
 //! The history of a run: the committed log, all that clients sent and received, and what members
 //! wrote to their disks.
 
-pub mod calls;
 pub mod rejections;
-pub mod requests;
 pub mod summary;
+
+pub use kv_model::{calls, requests};
 
 use crate::guarantee::{DETAILS, Guarantee, Violation};
 use crate::history::calls::{Request, Response};

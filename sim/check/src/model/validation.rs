@@ -9,6 +9,8 @@ use detcd_proto::etcdserverpb::{RequestOp, TxnRequest};
 use kv_model::contains;
 use std::collections::BTreeSet;
 
+pub use kv_model::calls::as_op;
+
 /// detcd's limit for the nesting of transactions.
 const DEPTH_MAX: usize = 32;
 /// detcd's limit for all compares and operations of a request, as a multiple of `--max-txn-ops`.
@@ -30,19 +32,6 @@ pub fn rejections(request: &Request, limits: &Limits) -> Vec<Error> {
     }
     validator.require(validator.total_ops <= TOTAL_FACTOR * limits.txn_ops, Error::TooManyOps);
     validator.errors
-}
-
-/// A request of the KV service as an operation of a transaction.
-pub fn as_op(request: &Request) -> Option<Op> {
-    match request {
-        Request::Range(range) | Request::RangeStream(range) => {
-            Some(Op::RequestRange(range.clone()))
-        }
-        Request::Put(put) => Some(Op::RequestPut(put.clone())),
-        Request::DeleteRange(delete) => Some(Op::RequestDeleteRange(delete.clone())),
-        Request::Txn(txn) => Some(Op::RequestTxn(txn.clone())),
-        _ => None,
-    }
 }
 
 #[derive(Default)]

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::etcdserverpb::lease_client::LeaseClient;
+use detcd_proto::etcdserverpb::request_op::Request as Op;
 use detcd_proto::etcdserverpb::*;
 use detcd_proto::unary::{self, SizeLimits, Unary};
 use detcd_proto::v3electionpb::election_client::ElectionClient;
@@ -195,6 +196,19 @@ impl From<response_op::Response> for Response {
             response_op::Response::ResponseTxn(txn) => Response::Txn(txn),
             response_op::Response::ResponseRange(range) => Response::Range(range),
         }
+    }
+}
+
+/// A request of the KV service as an operation of a transaction.
+pub fn as_op(request: &Request) -> Option<Op> {
+    match request {
+        Request::Range(range) | Request::RangeStream(range) => {
+            Some(Op::RequestRange(range.clone()))
+        }
+        Request::Put(put) => Some(Op::RequestPut(put.clone())),
+        Request::DeleteRange(delete) => Some(Op::RequestDeleteRange(delete.clone())),
+        Request::Txn(txn) => Some(Op::RequestTxn(txn.clone())),
+        _ => None,
     }
 }
 

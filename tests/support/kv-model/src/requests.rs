@@ -1,6 +1,6 @@
 //! Constructors for common requests.
 
-use crate::history::calls::Request;
+use crate::calls::Request;
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::*;
