@@ -49,7 +49,8 @@ const BANS: &[(&str, &[&str], &str)] = &[
         ],
         "a field of whoever owns the state",
     ),
-    ("LazyLock", &[], "a field of whoever owns the state"),
+    // The gateway's descriptors are immutable, so servers in one process can share them.
+    ("LazyLock", &["rpc/http/gateway/mod.rs"], "a field of whoever owns the state"),
     (
         "OnceLock",
         &["env/platform/mod.rs", "server/metrics.rs"],

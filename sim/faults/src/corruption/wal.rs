@@ -1,8 +1,8 @@
 //! Corrupts arbitrary locations in a member's WAL and vote files.
 //!
 //! Damage is undone if it looks like a torn write at the end of the log, because a member can't
-//! detect such a loss of entries by itself. Only a leader can, so `sim/scenario/src/rollback.rs` tests
-//! that case with a leader that stays up.
+//! detect such a loss of entries by itself. Only a leader can, so `sim/scenario/src/rollback.rs`
+//! tests that case with a leader that stays up.
 
 use sim_cluster::members::cluster::Cluster;
 use sim_machine::directories::{DATA_DIR, wal_dir};
