@@ -5,7 +5,9 @@
 
 use crate::guarantee::Guarantee;
 use Guarantee::*;
-use std::collections::BTreeMap;
+use serde::{Deserialize, Deserializer, Serialize};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// All coverage points, each with what it means.
 pub const ALL: &[(&str, &str)] = &[
@@ -359,8 +361,9 @@ pub const MUST_BE_EXERCISED: &[Guarantee] = {
 };
 
 /// For each coverage point, the number of runs that reached it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Coverage {
+    #[serde(deserialize_with = "deserialize_counts")]
     points: BTreeMap<&'static str, u64>,
     exercised: BTreeMap<Guarantee, u64>,
 }
@@ -400,6 +403,24 @@ impl Coverage {
     pub fn missing<'a>(&self, wanted: &[&'a str]) -> Vec<&'a str> {
         wanted.iter().copied().filter(|point| self.count(point) == 0).collect()
     }
+}
+
+/// Reads counts by name. Runs use static names, so each distinct name is leaked once.
+pub(crate) fn deserialize_counts<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<BTreeMap<&'static str, u64>, D::Error> {
+    thread_local! {
+        static NAMES: RefCell<BTreeSet<&'static str>> = RefCell::default();
+    }
+
+    let mut counts = BTreeMap::new();
+    for (name, count) in BTreeMap::<String, u64>::deserialize(deserializer)? {
+        let name =
+            NAMES.with_borrow(|names| names.get(&*name).copied()).unwrap_or_else(|| name.leak());
+        NAMES.with_borrow_mut(|names| names.insert(name));
+        counts.insert(name, count);
+    }
+    Ok(counts)
 }
 
 #[cfg(test)]

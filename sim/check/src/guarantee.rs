@@ -1,12 +1,13 @@
 //! The guarantees that are checked, and how a checker reports that one is violated.
 
+use serde::{Deserialize, Serialize};
 use sim_machine::time::Nanos;
 
 /// Separates a violation's summary from the lengthy request and response dumps.
 pub(crate) const DETAILS: &str = "\n  in detail: ";
 
 /// The guarantees that are checked. Their names appear in verdicts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Guarantee {
     Linearizability,
     ElectionSafety,
@@ -113,10 +114,11 @@ impl Guarantee {
 }
 
 /// A broken guarantee.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
     pub guarantee: Guarantee,
     /// The time at which it was found, if there is one.
+    #[serde(rename = "at_ns")]
     pub at: Option<Nanos>,
     pub text: String,
 }

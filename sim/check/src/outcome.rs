@@ -1,10 +1,11 @@
 //! The result of a run: a verdict, the trace, coverage points and figures.
 
-use crate::coverage::Coverage;
+use crate::coverage::{Coverage, deserialize_counts};
 use crate::expectation::{self, Unmet};
 use crate::guarantee::{Guarantee, Violation};
 use crate::history::History;
 use detcd_timeline::record::Record;
+use serde::{Deserialize, Serialize};
 use sim_plan::Plan;
 use sim_plan::fault::{Fault, FaultKind};
 use std::collections::BTreeMap;
@@ -77,7 +78,7 @@ impl Outcome {
 }
 
 /// Aggregate statistics for one or more runs.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Totals {
     pub runs: u64,
     pub simulated_ms: u64,
@@ -94,6 +95,7 @@ pub struct Totals {
     pub installed_snapshots: u64,
     pub faults: u64,
     /// The number of injected faults, by the name of their class.
+    #[serde(deserialize_with = "deserialize_counts")]
     pub faults_by_class: BTreeMap<&'static str, u64>,
     pub faults_by_kind: BTreeMap<FaultKind, u64>,
     pub runs_with_fault: BTreeMap<FaultKind, u64>,
@@ -104,6 +106,7 @@ pub struct Totals {
     /// Runs whose members were the pods of a StatefulSet.
     pub statefulset_runs: u64,
     /// The checks that ran after the healing, by name.
+    #[serde(deserialize_with = "deserialize_counts")]
     pub post_heal_checks: BTreeMap<&'static str, u64>,
     /// Runs that acknowledged nothing after their first fault.
     pub silent_runs: u64,

@@ -21,7 +21,7 @@ pub(crate) fn summary(totals: &Totals, coverage: &Coverage, took: Duration) -> S
     let mut faults = vec![row(totals.faults, "in total, including")];
     faults.extend(MAIN_FAULTS.map(|kind| fault_row(totals, kind)));
 
-    let reached = coverage::ALL.iter().filter(|(point, _)| coverage.count(point) > 0).count();
+    let reached = reached_points(coverage);
     let points =
         format!("{reached} of {} points reached; --counts prints all counts", coverage::ALL.len());
 
@@ -32,6 +32,11 @@ pub(crate) fn summary(totals: &Totals, coverage: &Coverage, took: Duration) -> S
         section("coverage", &[points]),
     ]
     .concat()
+}
+
+/// How many coverage points were reached at least once.
+pub(crate) fn reached_points(coverage: &Coverage) -> usize {
+    coverage::ALL.iter().filter(|(point, _)| coverage.count(point) > 0).count()
 }
 
 /// The counts that the summary leaves out, down to each class of fault and each coverage point.

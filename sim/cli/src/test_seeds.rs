@@ -17,13 +17,8 @@ pub(crate) fn sweep(
     let threads = number(variable, "MADSIM_TEST_JOBS", 0..=4_096)?;
 
     let default_count = if first.is_some() { 1 } else { DEFAULT_COUNT };
-    Ok(Sweep {
-        first: first.unwrap_or(0),
-        seeds: Some(count.unwrap_or(default_count)),
-        time: None,
-        jobs: if jobs > 0 { jobs } else { threads.unwrap_or(0) as usize },
-        plans: Plans::default(),
-    })
+    let jobs = if jobs > 0 { jobs } else { threads.unwrap_or(0) as usize };
+    Ok(Sweep::new(first.unwrap_or(0), Some(count.unwrap_or(default_count)), jobs, Plans::default()))
 }
 
 /// Whether the environment selects specific seeds, in which case the fixed tests are skipped.

@@ -23,7 +23,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 use sweep::{DEFAULT_SEEDS, FRESH_SEEDS, Seeds, SweepArgs, fresh_seed, parse_minutes};
 
-/// The commands that `--help` lists separately, because only work on detcd itself needs them.
+/// The commands that `maintainer` lists instead of `--help`, because only work on detcd needs them.
 const MAINTAINER_COMMANDS: [&str; 10] = [
     "test",
     "search",
@@ -43,6 +43,8 @@ const MAINTAINER_COMMANDS: [&str; 10] = [
 enum Command {
     /// Run many seeds (default: 1,000) and list failures, or run one seed with a full trace
     Run(sweep::RunArgs),
+    /// Summarize the reports of a sweep's shards, optionally as JUnit XML
+    Report(sweep::ReportArgs),
     /// Run a time-limited deep search with large plans and fresh seeds
     Search {
         /// Time limit in minutes (fractions allowed)
@@ -114,6 +116,8 @@ enum Command {
     },
     /// Run mutation tests against the server
     Mutants(mutants::Args),
+    /// List the commands for work on detcd itself
+    Maintainer,
     /// Run plans against one mutant (internal)
     #[command(hide = true)]
     TryPlans { cpu_ms: u64, files: Vec<String> },
@@ -134,23 +138,30 @@ pub(crate) fn main() -> ExitCode {
     }
 }
 
-/// The argument parser. clap cannot group subcommands, so the second group is help text.
+/// The argument parser, whose help omits the maintainer commands.
 fn parser() -> clap::Command {
     let mut parser = Command::command();
-    let mut help = String::from("Maintainer commands:");
     for name in MAINTAINER_COMMANDS {
-        parser = parser.mut_subcommand(name, |command| {
-            let about = command.get_about().expect("every command should have a doc comment");
-            help += &format!("\n  {name:14}  {about}");
-            command.hide(true)
-        });
+        parser = parser.mut_subcommand(name, |command| command.hide(true));
     }
-    parser.after_help(help)
+    parser
+}
+
+fn maintainer_help() -> String {
+    let parser = Command::command();
+    let mut help = String::from("Maintainer commands:\n");
+    for name in MAINTAINER_COMMANDS {
+        let about = parser.find_subcommand(name).and_then(clap::Command::get_about);
+        help += &format!("  {name:14}  {}\n", about.expect("the command has a doc comment"));
+    }
+    help + &format!("\nFor their options, run `{} help COMMAND`.\n", incident::program())
 }
 
 fn execute(command: Command) -> Result<()> {
     match command {
         Command::Run(args) => sweep::execute(args)?,
+        Command::Report(args) => sweep::summarize(&args)?,
+        Command::Maintainer => print!("{}", maintainer_help()),
         Command::Search { minutes, first, sweep: args } => {
             sweep::deep_search(minutes, first, &args)?
         }
@@ -217,7 +228,9 @@ mod tests {
     }
 
     #[test]
-    fn counts_require_a_sweep() {
+    fn counts_shards_and_reports_require_a_sweep() {
+        assert!(!is_accepted("sim run --seed 0 --shard 1/2"));
+        assert!(!is_accepted("sim run --seed 0 --report mine.jsonl"));
         assert!(!is_accepted("sim run --seed 0 --counts"));
     }
 
@@ -280,11 +293,14 @@ mod tests {
     }
 
     #[test]
-    fn help_lists_maintainer_commands_separately() {
+    fn maintainer_commands_have_their_own_help() {
         let help = parser().render_help().to_string();
-        let (common, maintainer) = help.split_once("Maintainer commands:").unwrap();
+        assert!(help.contains("\n  replay ") && help.contains("\n  maintainer "), "{help}");
 
-        assert!(common.contains("\n  replay ") && !common.contains("\n  mutants "), "{help}");
-        assert!(maintainer.contains("\n  mutants "), "{help}");
+        for name in MAINTAINER_COMMANDS {
+            let row = format!("\n  {name} ");
+            assert!(!help.contains(&row) && maintainer_help().contains(&row), "{name}");
+        }
+        assert!(parser().try_get_matches_from(["sim", "twice", "--seed", "1"]).is_ok());
     }
 }

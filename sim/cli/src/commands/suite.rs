@@ -87,8 +87,7 @@ fn run_fixed_tests(plans: Plans, jobs: usize) -> Result<()> {
 
     check_determinism(&Plans::STORE.generate(1))?;
     println!("fuzzing the store with {TEST_STORE_SEEDS} seeds");
-    let seeds = Some(TEST_STORE_SEEDS);
-    Sweep { first: 0, seeds, time: None, jobs, plans: Plans::STORE }.run().check()?;
+    Sweep::new(0, Some(TEST_STORE_SEEDS), jobs, Plans::STORE).run(&|| false)?.check()?;
 
     check_aging(0)?;
     Ok(())

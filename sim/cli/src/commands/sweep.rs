@@ -1,14 +1,19 @@
-//! The `run` and `search` commands.
+//! The `run`, `search` and `report` commands.
 
 use super::plan_args::PlanArgs;
-use crate::sweep::{Modes, Plans, Report, Sweep, describe};
+use crate::sweep::{
+    DeferredSignals, JUNIT_FILE, Modes, Plans, Report, Shard, Sweep, describe, read_reports,
+};
 use crate::{incident, run, summary};
-use anyhow::Result;
+use anyhow::{Context, Result, bail};
 use clap::Args;
+use detcd_env::escape::printable;
 use sim_machine::random::SimRng;
 use sim_plan::options::Size;
+use sim_report::files;
 use sim_report::trace_options::TraceOptions;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 /// Default seed count for other commands when neither a count nor a time limit is given.
@@ -21,16 +26,35 @@ pub(super) const FRESH_SEEDS: Range<u64> = (1 << 32)..(1 << 48);
 #[command(mut_group("TraceOptions", |group| group.requires("seed").conflicts_with("Seeds")))]
 pub(super) struct RunArgs {
     /// Run only this seed
-    #[arg(long, conflicts_with_all = ["count", "first", "minutes", "counts"])]
+    #[arg(long, conflicts_with_all = ["count", "first", "minutes", "counts", "shard", "report"])]
     seed: Option<u64>,
     #[command(flatten)]
     seeds: Seeds,
+    /// Run only part K of N of the seeds, to split a sweep across machines
+    #[arg(long, value_name = "K/N")]
+    shard: Option<Shard>,
+    /// Append one JSON line per seed to this file, and skip the seeds that it already has
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
     #[command(flatten)]
     plans: PlanArgs,
     #[command(flatten)]
     sweep: SweepArgs,
     #[command(flatten)]
     trace: TraceOptions,
+}
+
+#[derive(Args)]
+pub(super) struct ReportArgs {
+    /// Files written by `run --report`, separate or concatenated
+    #[arg(required = true)]
+    files: Vec<PathBuf>,
+    /// Also write the results as JUnit XML
+    #[arg(long, value_name = "FILE")]
+    junit: Option<PathBuf>,
+    /// Print detailed counts for clusters, faults, checkers and coverage points
+    #[arg(long)]
+    counts: bool,
 }
 
 #[derive(Args)]
@@ -87,6 +111,8 @@ pub(super) fn execute(args: RunArgs) -> Result<()> {
         time: args.seeds.minutes,
         jobs: args.sweep.jobs,
         plans,
+        shard: args.shard.unwrap_or(Shard::WHOLE),
+        report_file: args.report,
     };
     run_sweep(&sweep, &args.sweep).map(drop)
 }
@@ -103,13 +129,15 @@ fn run_seed(seed: u64, plans: Plans, options: &TraceOptions) -> Result<()> {
 /// Runs a sweep and prints its summary. If seeds have failed, it shrinks the lowest one, and
 /// returns an error.
 pub(super) fn run_sweep(sweep: &Sweep, args: &SweepArgs) -> Result<Report> {
-    let report = sweep.run();
+    let signals = DeferredSignals::new();
+    let report = sweep.run(&|| signals.is_pending())?;
     if args.counts {
         print!("{}", summary::counts(&report.totals, &report.coverage));
     }
-    print!("{}", sweep.summary(&report));
+    print!("{}", sweep.summary(&report, signals.is_pending()));
+    drop(signals);
 
-    if let Some((seed, violation)) = report.failures.first()
+    if let Some((seed, violation)) = report.failures.first_key_value()
         && !args.no_shrink
     {
         println!("\nshrinking seed {seed} (up to two minutes)");
@@ -119,13 +147,36 @@ pub(super) fn run_sweep(sweep: &Sweep, args: &SweepArgs) -> Result<Report> {
     Ok(report)
 }
 
+/// Summarizes report files. Fails if a seed has failed, or if seeds of the sweep are missing.
+pub(super) fn summarize(args: &ReportArgs) -> Result<()> {
+    let report = read_reports(&args.files)?;
+    if let Some(path) = &args.junit {
+        JUNIT_FILE.check(path, &args.files).with_context(|| path.display().to_string())?;
+        files::write(path, report.to_junit())?;
+    }
+
+    print!("{}", report.list_failures());
+    if args.counts {
+        print!("{}", summary::counts(&report.totals, &report.coverage));
+    }
+    let missing = report.missing();
+    print!("{}", report.summary(missing.as_slice()));
+    println!("Recorded by {}", printable(&report.origin.to_string()));
+
+    report.check()?;
+    if missing.is_some() {
+        bail!("the sweep is incomplete: a shard is missing, or has not finished");
+    }
+    Ok(())
+}
+
 /// Runs large plans for `time`, from the seed `first` or else from a random one.
 pub(super) fn deep_search(time: Duration, first: Option<u64>, args: &SweepArgs) -> Result<()> {
     let first = first.unwrap_or_else(fresh_seed);
     println!("searching with large plans for {}, from seed {first}", summary::duration(time));
 
     let plans = Plans { modes: Modes::Any, size: Size::Large };
-    let sweep = Sweep { first, seeds: None, time: Some(time), jobs: args.jobs, plans };
+    let sweep = Sweep { time: Some(time), ..Sweep::new(first, None, args.jobs, plans) };
     run_sweep(&sweep, args).map(drop)
 }
 

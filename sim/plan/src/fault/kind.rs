@@ -1,9 +1,11 @@
 //! Broad fault categories for the sweep summary.
 
 use super::Fault;
+use serde::{Deserialize, Serialize};
 
 /// A group of fault classes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum FaultKind {
     Partition,
     Network,

@@ -1,0 +1,55 @@
+//! Lets a sweep print its verdict before Ctrl-C or SIGTERM ends the process.
+
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::{flag, low_level};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
+
+/// Signal handlers cannot be removed, so all sweeps of a process share them.
+static FLAGS: LazyLock<Flags> = LazyLock::new(Flags::register);
+
+struct Flags {
+    /// Whether a signal ends the process immediately.
+    is_fatal: Arc<AtomicBool>,
+    /// The signal that was received, or 0.
+    received: Arc<AtomicUsize>,
+}
+
+impl Flags {
+    fn register() -> Flags {
+        let flags = Flags { is_fatal: Arc::default(), received: Arc::default() };
+        // The actions run in this order, so a second signal is fatal.
+        for signal in [SIGINT, SIGTERM] {
+            flag::register_conditional_default(signal, flags.is_fatal.clone())
+                .and_then(|_| flag::register(signal, flags.is_fatal.clone()))
+                .and_then(|_| flag::register_usize(signal, flags.received.clone(), signal as usize))
+                .expect("these signals can be handled");
+        }
+        flags
+    }
+}
+
+/// Defers SIGINT and SIGTERM until it is dropped. The process then dies of the signal, which tells
+/// a calling script to stop as well.
+pub(crate) struct DeferredSignals(());
+
+impl DeferredSignals {
+    pub(crate) fn new() -> DeferredSignals {
+        FLAGS.is_fatal.store(false, Ordering::SeqCst);
+        DeferredSignals(())
+    }
+
+    pub(crate) fn is_pending(&self) -> bool {
+        FLAGS.received.load(Ordering::SeqCst) != 0
+    }
+}
+
+impl Drop for DeferredSignals {
+    fn drop(&mut self) {
+        FLAGS.is_fatal.store(true, Ordering::SeqCst);
+        if self.is_pending() {
+            let signal = FLAGS.received.load(Ordering::SeqCst) as i32;
+            low_level::emulate_default_handler(signal).expect("the signal is known");
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Runs many seeds on all cores, continues after failures, and collects the results.
+
+mod interrupt;
+mod junit;
+mod plans;
+mod progress;
+mod record;
+mod report;
+mod report_file;
+mod shard;
+mod single;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use interrupt::DeferredSignals;
+pub(crate) use junit::JUNIT_FILE;
+pub(crate) use plans::{Modes, Plans};
+pub(crate) use record::VERSION;
+pub(crate) use report::Report;
+pub(crate) use report_file::read_reports;
+pub(crate) use shard::Shard;
+pub(crate) use single::{describe, verdict};
+
+use crate::{run, threads};
+use anyhow::Result;
+use detcd_env::locks::Mutex;
+use progress::Progress;
+use record::{Origin, Record};
+use report::count_seeds;
+use report_file::ReportFile;
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+/// How often a sweep checks for an interruption while no seed finishes.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Which seeds to run, and how.
+#[derive(Clone, Debug)]
+pub(crate) struct Sweep {
+    pub(crate) first: u64,
+    /// The sweep ends after this number of seeds, which all shards share, or after `time`,
+    /// whichever comes first.
+    pub(crate) seeds: Option<u64>,
+    pub(crate) time: Option<Duration>,
+    /// The number of threads; 0 is one for each core.
+    pub(crate) jobs: usize,
+    pub(crate) plans: Plans,
+    pub(crate) shard: Shard,
+    /// Results are appended to this file, and the seeds that it already has are skipped.
+    pub(crate) report_file: Option<PathBuf>,
+}
+
+impl Sweep {
+    /// An unsharded sweep without a time limit or a report file.
+    pub(crate) fn new(first: u64, seeds: Option<u64>, jobs: usize, plans: Plans) -> Sweep {
+        Sweep { first, seeds, time: None, jobs, plans, shard: Shard::WHOLE, report_file: None }
+    }
+
+    /// Runs the seeds, and prints failures and progress meanwhile. The result includes everything
+    /// in the report file. Once `is_interrupted`, this returns without waiting for running seeds.
+    ///
+    /// Fails if the report file belongs to another sweep, or cannot be read or written.
+    pub(crate) fn run(&self, is_interrupted: &dyn Fn() -> bool) -> Result<Report> {
+        let (mut file, mut report) = self.resume()?;
+        let mut progress = Progress::new(self.remaining(&report), self.time);
+        let (records, mut workers) = self.start_workers(&report);
+
+        loop {
+            if is_interrupted() {
+                workers.clear();
+                break;
+            }
+            progress.show(&report);
+            let record = match records.recv_timeout(POLL_INTERVAL) {
+                Ok(record) => record,
+                Err(RecvTimeoutError::Timeout) => continue,
+                Err(RecvTimeoutError::Disconnected) => break,
+            };
+
+            if let Some(file) = &mut file {
+                file.append(&record)?;
+            }
+            let seed = record.seed;
+            report.add(record)?;
+            progress.finished_seeds += 1;
+            if report.failures.contains_key(&seed) {
+                progress.println(&report.failure(seed));
+            }
+        }
+
+        for worker in workers {
+            worker.join().expect("worker panicked");
+        }
+        report.took += progress.elapsed();
+        Ok(report)
+    }
+
+    /// The text that is printed at the end of the sweep.
+    pub(crate) fn summary(&self, report: &Report, is_interrupted: bool) -> String {
+        let mut remarks = Vec::new();
+        if self.shard != Shard::WHOLE {
+            remarks.push(format!("shard {}", self.shard));
+        }
+
+        let reason = if is_interrupted { "interrupted" } else { "time limit reached" };
+        match self.remaining(report) {
+            Some(count @ 1..) => remarks.push(format!("{reason} with {count} remaining")),
+            _ if is_interrupted => remarks.push(reason.into()),
+            _ => {}
+        }
+        report.summary(&remarks)
+    }
+
+    /// Opens the report file, if there is one, and prints the failures that it has.
+    fn resume(&self) -> Result<(Option<ReportFile>, Report)> {
+        let origin = Origin::new(&self.plans.arguments());
+        let Some(path) = &self.report_file else { return Ok((None, Report::new(origin))) };
+
+        let (file, report) = ReportFile::open(path, origin.with_checksum()?)?;
+        if !report.seeds.is_empty() {
+            println!("resuming: the report has {}", count_seeds(report.seeds.len() as u64));
+            print!("{}", report.list_failures());
+        }
+        Ok((Some(file), report))
+    }
+
+    /// The seeds of all shards, unless only the time is limited.
+    fn range(&self) -> Option<Range<u64>> {
+        self.seeds.map(|seeds| self.first..self.first + seeds)
+    }
+
+    /// How many seeds of this shard have no result yet, unless only the time is limited.
+    fn remaining(&self, report: &Report) -> Option<u64> {
+        let range = self.range()?;
+        let done = report.seeds.range(range.clone()).filter(|(it, _)| self.shard.contains(**it));
+        Some(self.shard.count_in(&range) - done.count() as u64)
+    }
+
+    /// Starts the threads that run the seeds which `report` lacks. They wait while the channel is
+    /// full, and stop when it is closed.
+    fn start_workers(&self, report: &Report) -> (Receiver<Record>, Vec<JoinHandle<()>>) {
+        let Sweep { plans, shard, time, .. } = *self;
+        let began = Instant::now();
+        let done: BTreeSet<u64> = report.seeds.keys().copied().collect();
+        let seeds = self.range().unwrap_or(self.first..u64::MAX);
+        let seeds = seeds
+            .filter(move |seed| shard.contains(*seed) && !done.contains(seed))
+            .take_while(move |_| time.is_none_or(|time| began.elapsed() < time));
+        let seeds = Arc::new(Mutex::new(seeds));
+
+        // A sweep with a time limit is complete even if seeds remain.
+        let planned = if time.is_some() { None } else { self.range() };
+        let jobs = threads::count(self.jobs);
+        let (sender, receiver) = mpsc::sync_channel(jobs);
+        let mut workers = Vec::new();
+        for _ in 0..jobs {
+            let seeds = seeds.clone();
+            let sender = sender.clone();
+            let origin = report.origin.clone();
+            let planned = planned.clone();
+            workers.push(thread::spawn(move || {
+                for seed in std::iter::from_fn(|| seeds.lock().next()) {
+                    let began = Instant::now();
+                    let outcome = run::run(&plans.generate(seed), false);
+                    let record =
+                        Record::new(origin.clone(), planned.clone(), outcome, began.elapsed());
+                    if sender.send(record).is_err() {
+                        return;
+                    }
+                }
+            }));
+        }
+        (receiver, workers)
+    }
+}

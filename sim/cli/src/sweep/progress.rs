@@ -1,0 +1,78 @@
+//! Shows the progress of a sweep: as a bar on a terminal, and otherwise as occasional lines.
+
+use super::report::Report;
+use crate::summary::{self, duration};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use sim_check::coverage;
+use std::time::{Duration, Instant};
+
+/// Interval between progress lines.
+const LINE_INTERVAL: Duration = Duration::from_secs(30);
+/// The resolution of the bar.
+const BAR_STEPS: u64 = 1_000;
+
+/// The progress of one process. Seeds that it found in a report file are not counted.
+pub(super) struct Progress {
+    bar: ProgressBar,
+    began: Instant,
+    /// When the last line was printed, relative to `began`.
+    printed: Duration,
+    seeds: Option<u64>,
+    time: Option<Duration>,
+    pub(super) finished_seeds: u64,
+}
+
+impl Progress {
+    /// Starts a sweep that ends after this many seeds or after `time`.
+    pub(super) fn new(seeds: Option<u64>, time: Option<Duration>) -> Progress {
+        let style = ProgressStyle::with_template("[{wide_bar}] {msg}").expect("it is valid");
+        let bar = ProgressBar::new(BAR_STEPS)
+            .with_style(style.progress_chars("=> "))
+            .with_finish(ProgressFinish::AndClear);
+        let began = Instant::now();
+        Progress { bar, began, printed: Duration::ZERO, seeds, time, finished_seeds: 0 }
+    }
+
+    pub(super) fn elapsed(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    /// Prints a line to standard output, above the bar.
+    pub(super) fn println(&self, line: &str) {
+        self.bar.suspend(|| println!("{line}"));
+    }
+
+    pub(super) fn show(&mut self, report: &Report) {
+        let elapsed = self.elapsed();
+        if !self.bar.is_hidden() {
+            self.bar.set_position((self.fraction(elapsed) * BAR_STEPS as f64) as u64);
+            self.bar.set_message(self.describe(report, elapsed));
+        } else if elapsed >= self.printed + LINE_INTERVAL {
+            self.printed = elapsed;
+            println!("  {}", self.describe(report, elapsed));
+        }
+    }
+
+    /// How much of the sweep is done, from 0 to 1.
+    fn fraction(&self, elapsed: Duration) -> f64 {
+        let of_seeds = self.seeds.map_or(0.0, |seeds| self.finished_seeds as f64 / seeds as f64);
+        let of_time = self.time.map_or(0.0, |time| elapsed.div_duration_f64(time));
+        of_seeds.max(of_time).min(1.0)
+    }
+
+    /// A line such as `640 of 2000 seeds, 0 failed, 81 % coverage, 2 min 10 s left`.
+    pub(super) fn describe(&self, report: &Report, elapsed: Duration) -> String {
+        let of_all = self.seeds.map_or(String::new(), |seeds| format!(" of {seeds}"));
+        let failed = report.failures.len();
+        let percent = summary::reached_points(&report.coverage) * 100 / coverage::ALL.len();
+        let mut text =
+            format!("{}{of_all} seeds, {failed} failed, {percent} % coverage", self.finished_seeds);
+
+        // There is no estimate before the first seed has finished.
+        let total = Duration::try_from_secs_f64(elapsed.as_secs_f64() / self.fraction(elapsed));
+        if let Ok(total) = total {
+            text += &format!(", {} left", duration(total.saturating_sub(elapsed)));
+        }
+        text
+    }
+}

@@ -1,0 +1,94 @@
+//! The result of one seed, which is one line of a report file.
+
+use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
+use sim_check::coverage::Coverage;
+use sim_check::guarantee::Violation;
+use sim_check::outcome::{Outcome, Totals};
+use std::fmt;
+use std::ops::Range;
+use std::time::Duration;
+
+/// The version and the commit of this build, as in `0.5.0+1a2b3c4d`. A seed gives the same run only
+/// with the same code.
+pub(crate) const VERSION: &str = env!("DETCD_VERSION");
+
+/// How every serialized record begins. JSON escapes quotes, so no string can contain this.
+pub(super) const RECORD_START: &[u8] = br#"{"origin":"#;
+
+/// Everything besides the seed that determines a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    pub(super) build: String,
+    /// The arguments that select the plans, such as `--mode safety --large`.
+    pub(super) filters: String,
+}
+
+/// The result of one seed. Each record is self-contained, so that reports can be concatenated.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Record {
+    /// This field must stay first; see [`RECORD_START`].
+    pub(super) origin: Origin,
+    /// The seeds of the whole sweep, in all of its shards. `None` if it has a time limit.
+    pub(super) sweep: Option<Range<u64>>,
+    pub(super) seed: u64,
+    /// In hexadecimal, because many JSON parsers round large numbers.
+    pub(super) trace_hash: String,
+    pub(super) took_ms: u64,
+    /// `deserialize_with` makes the field mandatory, so that its absence is not taken for a pass.
+    #[serde(deserialize_with = "Option::deserialize")]
+    pub(super) violation: Option<Violation>,
+    pub(super) totals: Totals,
+    pub(super) coverage: Coverage,
+}
+
+impl Origin {
+    pub(super) fn new(filters: &str) -> Origin {
+        Origin { build: VERSION.into(), filters: filters.trim().into() }
+    }
+
+    /// Adds the checksum of this program to the build, unless a commit identifies its code.
+    /// Otherwise a resumed sweep would skip seeds that passed before the latest edit.
+    pub(super) fn with_checksum(mut self) -> Result<Origin> {
+        if self.build.ends_with(".dirty") || self.build.ends_with("+unknown") {
+            let program = std::env::current_exe().and_then(std::fs::read);
+            let program = program.context("cannot read this program to identify its build")?;
+            self.build += &format!(".{:08x}", crc32c::crc32c(&program));
+        }
+        Ok(self)
+    }
+
+    /// The command that replays a seed.
+    pub(super) fn replay_command(&self, seed: u64) -> String {
+        format!("cargo sim replay --seed {seed} {}", self.filters).trim_end().to_string()
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.filters.as_str() {
+            "" => write!(f, "build {} without filters", self.build),
+            filters => write!(f, "build {} with `{filters}`", self.build),
+        }
+    }
+}
+
+impl Record {
+    pub(super) fn new(
+        origin: Origin,
+        sweep: Option<Range<u64>>,
+        outcome: Outcome,
+        took: Duration,
+    ) -> Record {
+        Record {
+            origin,
+            sweep,
+            seed: outcome.plan.seed,
+            trace_hash: format!("{:016x}", outcome.trace_hash),
+            took_ms: took.as_millis() as u64,
+            violation: outcome.violation.as_ref().map(Violation::brief),
+            totals: outcome.totals,
+            coverage: outcome.coverage,
+        }
+    }
+}

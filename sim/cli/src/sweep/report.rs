@@ -1,0 +1,172 @@
+//! Sums up the results of a sweep's seeds.
+
+use super::record::{Origin, Record};
+use crate::summary;
+use anyhow::{Result, bail, ensure};
+use detcd_env::escape::{printable, printable_lines};
+use sim_check::coverage::{self, Coverage};
+use sim_check::guarantee::Violation;
+use sim_check::outcome::Totals;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The length at which the list of failures cuts a violation short.
+const VIOLATION_CHARS_MAX: usize = 400;
+
+/// The results of a sweep.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Report {
+    pub(crate) origin: Origin,
+    pub(crate) totals: Totals,
+    pub(crate) coverage: Coverage,
+    pub(super) seeds: BTreeMap<u64, SeedResult>,
+    /// The failed seeds with their violations.
+    pub(crate) failures: BTreeMap<u64, Violation>,
+    /// The start and end of each range of seeds that a sweep set out to run.
+    planned: BTreeSet<(u64, u64)>,
+    /// The duration of the sweep. Seeds from a report file count as if they ran on one thread.
+    pub(super) took: Duration,
+}
+
+/// What a report keeps about each seed.
+#[derive(Clone, Debug)]
+pub(super) struct SeedResult {
+    trace_hash: String,
+    pub(super) took: Duration,
+}
+
+impl Report {
+    pub(super) fn new(origin: Origin) -> Report {
+        Report { origin, ..Report::default() }
+    }
+
+    /// Adds the result of a seed, unless the report already has it.
+    ///
+    /// Fails if the record has another origin, or contradicts an earlier one.
+    pub(super) fn add(&mut self, record: Record) -> Result<()> {
+        let Record { origin, seed, trace_hash, violation, .. } = record;
+        ensure!(
+            origin == self.origin,
+            "seed {seed} was run by {origin}, but this sweep is of {}; each build and set of \
+             filters needs its own report",
+            self.origin
+        );
+        self.planned.extend(record.sweep.map(|seeds| (seeds.start, seeds.end)));
+
+        if let Some(known) = self.seeds.get(&seed) {
+            ensure!(
+                known.trace_hash == trace_hash && self.failures.get(&seed) == violation.as_ref(),
+                "seed {seed} has two different results (trace hashes {} and {trace_hash}): the \
+                 report was edited, or the run is not deterministic",
+                known.trace_hash
+            );
+            return Ok(());
+        }
+
+        let took = Duration::from_millis(record.took_ms);
+        self.seeds.insert(seed, SeedResult { trace_hash, took });
+        self.failures.extend(violation.map(|violation| (seed, violation)));
+        self.totals.add(&record.totals);
+        self.coverage.add(&record.coverage);
+        Ok(())
+    }
+
+    /// The sum of the times that the seeds took.
+    pub(super) fn seeds_took(&self) -> Duration {
+        self.seeds.values().map(|result| result.took).sum()
+    }
+
+    /// Describes the planned seeds without a result, as when a shard was killed or left out.
+    pub(crate) fn missing(&self) -> Option<String> {
+        let mut count = 0;
+        let mut lowest = None;
+        // The ranges may overlap, and are sorted by their start.
+        let mut counted_to = 0;
+        for &(start, end) in &self.planned {
+            let mut seeds = start.max(counted_to)..end;
+            if seeds.is_empty() {
+                continue;
+            }
+            counted_to = end;
+            count += seeds.end - seeds.start - self.seeds.range(seeds.clone()).count() as u64;
+            lowest = lowest.or_else(|| seeds.find(|seed| !self.seeds.contains_key(seed)));
+        }
+
+        let lowest = lowest?;
+        Some(format!("no result for {}, from seed {lowest} on", count_seeds(count)))
+    }
+
+    /// Formats the failure of a seed, with the command to reproduce it.
+    pub(super) fn failure(&self, seed: u64) -> String {
+        let violation = self.failures[&seed].to_string();
+        let short: String = violation.chars().take(VIOLATION_CHARS_MAX).collect();
+        let build = &self.origin.build;
+        let command = self.origin.replay_command(seed);
+        printable_lines(&format!("FAILED seed {seed} of {build}: {short}\n  reproduce: {command}"))
+    }
+
+    /// Formats all failures, each with a line end.
+    pub(crate) fn list_failures(&self) -> String {
+        self.failures.keys().map(|seed| self.failure(*seed) + "\n").collect()
+    }
+
+    /// The text that is printed at the end of a sweep. `remarks` follow the verdict on its line.
+    pub(crate) fn summary(&self, remarks: &[String]) -> String {
+        let runs = self.seeds.len() as u64;
+        let mut text = match self.failures.len() {
+            0 => format!("\n{} passed", count_seeds(runs)),
+            failed => format!("\n{failed} of {runs} seeds FAILED"),
+        };
+        let range = self.seeds.keys().next().zip(self.seeds.keys().next_back());
+        if let Some((lowest, highest)) = range {
+            text += &format!(" (seeds {lowest} to {highest})");
+        }
+        for remark in remarks {
+            text += &format!("; {remark}");
+        }
+        text += "\n";
+
+        let Some((lowest, _)) = range else { return text };
+        let seed = self.failures.keys().next().unwrap_or(lowest);
+        text += &summary::summary(&self.totals, &self.coverage, self.took);
+        text + &format!("Replay one: {}\n", printable(&self.origin.replay_command(*seed)))
+    }
+
+    /// Checks that the sweep found no failure.
+    pub(crate) fn check(&self) -> Result<()> {
+        if !self.failures.is_empty() {
+            bail!("{} of {} seeds failed", self.failures.len(), self.seeds.len());
+        }
+        Ok(())
+    }
+
+    /// Checks that the default sweep was thorough enough to find bugs: its runs must inject faults
+    /// into a working cluster and reach all required coverage points.
+    pub(crate) fn check_coverage(&self) -> Result<()> {
+        let Totals { runs, silent_runs, full_runs, .. } = self.totals;
+        // At most 5% of the runs may have no successful call after their first fault.
+        if silent_runs * 20 > runs {
+            bail!("{silent_runs} of {runs} seeds acknowledged no request after a fault");
+        }
+        if full_runs * 2 < runs {
+            bail!("only {full_runs} of {runs} seeds have 3 members, 3 faults and 50 responses");
+        }
+
+        for guarantee in coverage::MUST_BE_EXERCISED {
+            if self.coverage.exercised(*guarantee) == 0 {
+                bail!("the {guarantee:?} checker was not exercised by any seed");
+            }
+        }
+
+        let missing = self.coverage.missing(coverage::REQUIRED);
+        if !missing.is_empty() {
+            bail!("coverage points that were never reached: {}", missing.join(", "));
+        }
+        Ok(())
+    }
+}
+
+/// Formats a number of seeds, such as `1 seed`.
+pub(super) fn count_seeds(count: u64) -> String {
+    format!("{count} seed{}", if count == 1 { "" } else { "s" })
+}
