@@ -1,9 +1,10 @@
 //! Derives and checks the `[expect]` table, which makes a replayed outage a regression test.
 
 use crate::history::CLIENT_TIMED_OUT;
-use detcd_timeline::build_timeline;
-use detcd_timeline::record::{CallOutcome, Record};
-use sim_plan::{Expectation, Plan, replan};
+use detcd_timeline::record::{CallOutcome, EventKind, Nanos, Record};
+use detcd_timeline::{Micros, Timeline, build_timeline};
+use sim_plan::replan::{self, Downtime};
+use sim_plan::{Expectation, Plan};
 use std::collections::BTreeMap;
 
 /// Derived durations are rounded outward to this, the resolution of the write probe.
@@ -20,32 +21,54 @@ pub enum Unmet {
     NoTimeline,
 }
 
-/// The expectation that a run of `plan` has met: its longest outage, with a tolerance for other
-/// election timings, and its most frequent client error.
-pub fn derive(plan: &Plan, record: &Record) -> Expectation {
-    let outage = replan::longest_outage_us(&build_timeline(record));
-    let tolerance = replan::tolerance(plan, outage);
+/// The time of a run's first fault, or its end if it has none. A leadership transfer before it does
+/// not count, since it only selects the initial leader.
+pub fn first_fault(record: &Record) -> Nanos {
+    let mut faults = record.events.iter().filter(
+        |event| matches!(event.kind, EventKind::Fault { class, .. } if class != "transfer-leader"),
+    );
+    faults.next().map_or(record.end, |event| event.at)
+}
 
-    // Even a short outage keeps a lower bound, so that a run without any outage fails.
-    let min_ms = outage.saturating_sub(tolerance).max(outage / 4) / 1_000;
-    let max_ms = (outage + tolerance) / 1_000;
-    let outage_ms = (min_ms / STEP_MS * STEP_MS, max_ms.next_multiple_of(STEP_MS));
+/// The number of new leaders since the first fault, by an election or by a transfer.
+pub fn elections(record: &Record, timeline: &Timeline) -> u64 {
+    let begin = first_fault(record) / 1_000;
+    let led = timeline.leaderships.iter().filter(|period| period.member.is_some());
+    led.filter(|period| period.from >= begin).count() as u64
+}
+
+/// The expectation that a run of `plan` has met: its longest outage, with a tolerance for
+/// other election timings, and its most frequent client error.
+pub fn derive(plan: &Plan, record: &Record) -> Expectation {
+    let timeline = build_timeline(record);
+    let downtime = Downtime::of(&timeline.outages);
 
     // A connection error only says that a member is down, which the plan already states.
     let error = errors(record).into_iter().max_by_key(|(error, count)| {
         let is_connection_error = !error.starts_with("etcdserver: ") && *error != CLIENT_TIMED_OUT;
         (!is_connection_error, *count)
     });
-    Expectation { outage_ms: Some(outage_ms), error: error.map(|(error, _)| error.to_string()) }
+    let outage_ms = Some(range_ms(plan, downtime.longest));
+    Expectation { outage_ms, error: error.map(|(error, _)| error.to_string()) }
+}
+
+/// The range within which another run of `plan` should repeat `duration`.
+fn range_ms(plan: &Plan, duration: Micros) -> (u64, u64) {
+    let tolerance = replan::tolerance(plan, duration);
+
+    // Even a short outage keeps a lower bound, so that a run without any outage fails.
+    let min_ms = duration.saturating_sub(tolerance).max(duration / 4) / 1_000;
+    let max_ms = (duration + tolerance) / 1_000;
+    (min_ms / STEP_MS * STEP_MS, max_ms.next_multiple_of(STEP_MS))
 }
 
 pub(crate) fn check(expected: &Expectation, record: Option<&Record>) -> Result<(), Unmet> {
     let record = record.ok_or(Unmet::NoTimeline)?;
+    let timeline = build_timeline(record);
+    let downtime = Downtime::of(&timeline.outages);
 
-    let found_ms = replan::longest_outage_us(&build_timeline(record)) / 1_000;
-    if let Some((min, max)) = expected.outage_ms
-        && !(min..=max).contains(&found_ms)
-    {
+    let found_ms = downtime.longest / 1_000;
+    if let Some((min, max)) = violated(expected.outage_ms, found_ms) {
         return Err(Unmet::Outage { found_ms, min, max });
     }
 
@@ -56,6 +79,11 @@ pub(crate) fn check(expected: &Expectation, record: Option<&Record>) -> Result<(
         return Err(Unmet::Error { expected: expected.clone(), found });
     }
     Ok(())
+}
+
+/// Returns `range` if it excludes `found`.
+fn violated(range: Option<(u64, u64)>, found: u64) -> Option<(u64, u64)> {
+    range.filter(|&(min, max)| !(min..=max).contains(&found))
 }
 
 /// Counts the errors that the cluster caused, as opposed to rejections of invalid requests.

@@ -54,11 +54,14 @@ pub(crate) fn plan_text(paths: &[PathBuf], timeout_ms: Option<u64>) -> Result<St
     let names = &replan.names;
     let mut text = format!(
         "# A replay of the flight recordings of {}.\n# The plan begins at {}.\n\
-         # Longest outage: {} ms recorded, {} ms replayed.\n",
+         # Longest outage: {} ms recorded, {} ms replayed.\n\
+         # Total downtime: {} ms recorded, {} ms replayed.\n",
         printable(&names.join(", ")),
         utc(replan.from),
-        replan.recorded / 1_000,
-        replan.replayed / 1_000,
+        replan.recorded.longest / 1_000,
+        replan.replayed.longest / 1_000,
+        replan.recorded.total / 1_000,
+        replan.replayed.total / 1_000,
     );
     for warning in replan.warnings.iter().map(|warning| printable(&warning.to_string())) {
         eprintln!("WARNING: {warning}.");
@@ -81,9 +84,9 @@ fn simulate(plan: &Plan) -> Result<Record> {
 /// Completes the progress line of [`simulate`], and returns the run's timeline.
 fn report_outage(record: &Record) -> Timeline {
     let timeline = build_timeline(record);
-    match timeline.longest_outage() {
-        Some(outage) => eprintln!("an outage of {}", format_duration(outage.to - outage.from)),
-        None => eprintln!("no outage"),
+    match timeline.outage_time() {
+        0 => eprintln!("no outage"),
+        total => eprintln!("{} of downtime", format_duration(total)),
     }
     timeline
 }

@@ -2,7 +2,7 @@
 //!
 //! The plan uses the recorded timing and approximate load. Each fault keeps its member and relative
 //! time, and a leadership transfer installs the recorded leader before the first fault. Because
-//! elections are randomized, several seeds are tried, and the one whose longest outage best matches
+//! elections are randomized, several seeds are tried, and the one whose total downtime best matches
 //! the recording is kept.
 
 use crate::fault::{Action, Direction, Fault, Shape, Target};
@@ -12,13 +12,11 @@ use anyhow::Context;
 use detcd_env::flight::line::{LineKind, Summary};
 use detcd_timeline::diagnosis::{Cause, CauseKind, Diagnosis};
 use detcd_timeline::recording::{Observations, Recording, WallMicros};
-use detcd_timeline::{Micros, Timeline, format_duration};
+use detcd_timeline::{Micros, Outage, Timeline, format_duration};
 use std::ops::Range;
 
 /// Faults that are further than this from the longest outage belong to another incident.
 const INCIDENT_MARGIN: WallMicros = 60_000_000;
-/// The share of lost packets on unreliable links, which no recording shows.
-const GUESSED_LOSS_PER_MILLE: u64 = 300;
 /// Maximum number of seeds to try.
 pub const SEEDS: u64 = 24;
 /// The number of seeds after which the search may conclude that the seed makes no difference.
@@ -29,14 +27,32 @@ pub struct Replan {
     pub plan: Plan,
     /// The real names of the plan's m0, m1 and so on: the voters at the time of the outage.
     pub names: Vec<String>,
-    /// The longest outage in the recordings.
-    pub recorded: Micros,
-    /// The longest outage in the plan's run.
-    pub replayed: Micros,
+    /// The outages in the part of the recordings that the plan covers.
+    pub recorded: Downtime,
+    /// The outages in the plan's run.
+    pub replayed: Downtime,
     /// The time in the recording at which the plan begins.
     pub from: WallMicros,
     /// Where the replay differs from the outage, or rests on a guess.
     pub warnings: Vec<String>,
+}
+
+/// The durations of a series of outages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Downtime {
+    pub longest: Micros,
+    pub total: Micros,
+}
+
+impl Downtime {
+    pub fn of<'a>(outages: impl IntoIterator<Item = &'a Outage>) -> Downtime {
+        let mut downtime = Downtime::default();
+        for Outage { from, to, .. } in outages {
+            downtime.longest = downtime.longest.max(to - from);
+            downtime.total += to - from;
+        }
+        downtime
+    }
 }
 
 /// Makes the plan that best repeats the recorded outage. `timeline` is that of the observations,
@@ -109,13 +125,15 @@ pub fn replan(
 
     plan.validate_numbers().context("these recordings can't be replayed")?;
 
-    let recorded = longest_outage_us(timeline);
-    let replayed = choose_seed(&mut plan, recorded, run)?;
-    if replayed.abs_diff(recorded) > tolerance(&plan, recorded) {
+    let until = last.min(from + plan.duration_ms * 1_000);
+    let is_covered = |one: &&Outage| start + one.from <= until && start + one.to > first.from;
+    let recorded = Downtime::of(timeline.outages.iter().filter(is_covered));
+    let replayed = choose_seed(&mut plan, recorded.total, run)?;
+    if replayed.total.abs_diff(recorded.total) > tolerance(&plan, recorded.total) {
         warnings.push(format!(
-            "the replay is inaccurate: its longest outage lasts {}, but the recorded one lasted {}",
-            format_duration(replayed),
-            format_duration(recorded)
+            "the replay is inaccurate: its downtime is {}, but the recorded downtime was {}",
+            format_duration(replayed.total),
+            format_duration(recorded.total)
         ));
         if timeout_ms.is_none() {
             warnings.push(timeout_advice(&plan));
@@ -152,8 +170,8 @@ fn choose_causes(
     outage: &Range<WallMicros>,
     voters: &[usize],
 ) -> (Vec<Cause>, Vec<String>) {
-    let Diagnosis { causes, member_list, .. } = diagnosis;
-    let mut near = causes.clone();
+    let mut near = replayable_causes(diagnosis);
+    let count = near.len();
     near.retain(|cause| {
         cause.from < outage.end + INCIDENT_MARGIN && outage.start < cause.to + INCIDENT_MARGIN
     });
@@ -162,8 +180,9 @@ fn choose_causes(
     let mut warnings = Vec::new();
     for cause in &near {
         let Some(renumbered) = among_voters(cause, voters) else { continue };
-        if !cause.kind.is_certain() {
-            warnings.push(format!("the replay guesses why {}", cause.title(member_list)));
+        let guess = format!("the replay guesses why {}", cause.title(&diagnosis.member_list));
+        if !cause.kind.is_certain() && !warnings.contains(&guess) {
+            warnings.push(guess);
         }
 
         // A member may have been down for hours before the outage began.
@@ -172,8 +191,8 @@ fn choose_causes(
         chosen.push(Cause { from, to, ..renumbered });
     }
 
-    if near.len() < causes.len() {
-        let left_out = causes.len() - near.len();
+    if near.len() < count {
+        let left_out = count - near.len();
         warnings.push(format!("faults far from this outage were omitted: {left_out}"));
     }
     if chosen.len() < near.len() {
@@ -181,6 +200,15 @@ fn choose_causes(
         warnings.push(format!("faults on non-voting members were omitted: {left_out}"));
     }
     (chosen, warnings)
+}
+
+/// The causes, sorted by their start. Unreliable links are replaced by their recorded silences and
+/// delays, because no recording shows the rate of packet loss.
+fn replayable_causes(diagnosis: &Diagnosis) -> Vec<Cause> {
+    let mut causes = [&diagnosis.causes[..], &diagnosis.unreliable_parts].concat();
+    causes.retain(|cause| cause.kind != CauseKind::UnreliableLinks);
+    causes.sort_by_key(|cause| cause.from);
+    causes
 }
 
 /// The part of a fault that affects `voters`, if any. Its members become positions in that sorted
@@ -198,40 +226,33 @@ fn among_voters(cause: &Cause, voters: &[usize]) -> Option<Cause> {
     Some(Cause { members, links, ..cause.clone() })
 }
 
-/// Sets the plan's seed to the one whose longest outage is closest to `recorded`, and returns that
-/// outage's duration. The search stops early if the difference is within half an election timeout,
-/// or if the seeds vary far too little to close it.
+/// Sets the plan's seed to the one whose total downtime is closest to `recorded`, and returns its
+/// downtime. The search stops early if the difference is within half an election timeout, or if the
+/// seeds vary far too little to close it.
 fn choose_seed(
     plan: &mut Plan,
     recorded: Micros,
     run: &dyn Fn(&Plan) -> anyhow::Result<Timeline>,
-) -> anyhow::Result<Micros> {
-    let mut best = Micros::MAX;
-    let mut shortest = Micros::MAX;
-    let mut longest = 0;
+) -> anyhow::Result<Downtime> {
+    let mut best = Downtime { longest: 0, total: Micros::MAX };
+    let mut lowest = Micros::MAX;
+    let mut highest = 0;
     for seed in 1..=SEEDS {
-        let replayed = longest_outage_us(&run(&Plan { seed, ..plan.clone() })?);
-        if replayed.abs_diff(recorded) < best.abs_diff(recorded) {
+        let replayed = Downtime::of(&run(&Plan { seed, ..plan.clone() })?.outages);
+        if replayed.total.abs_diff(recorded) < best.total.abs_diff(recorded) {
             best = replayed;
             plan.seed = seed;
         }
-        shortest = shortest.min(replayed);
-        longest = longest.max(replayed);
+        lowest = lowest.min(replayed.total);
+        highest = highest.max(replayed.total);
 
-        let difference = best.abs_diff(recorded);
-        let is_futile = seed >= SEEDS_MIN && longest - shortest <= difference / 10;
+        let difference = best.total.abs_diff(recorded);
+        let is_futile = seed >= SEEDS_MIN && highest - lowest <= difference / 10;
         if is_futile || difference <= plan.options.election_ms * 1_000 / 2 {
             break;
         }
     }
     Ok(best)
-}
-
-/// The duration of the longest outage. Adjacent outages count as one, because a recording splits
-/// an outage where its symptom changes, while a simulated run does not.
-pub fn longest_outage_us(timeline: &Timeline) -> Micros {
-    let runs = timeline.outages.chunk_by(|one, next| one.to >= next.from);
-    runs.map(|run| run[run.len() - 1].to - run[0].from).max().unwrap_or(0)
 }
 
 /// The last leader before a time of the timeline.
@@ -267,9 +288,6 @@ fn action(cause: &Cause, from: WallMicros) -> Option<Action> {
             Fault::FsyncSlow { target, from_ms, to_ms: from_ms + 1, for_ms }
         }
         CauseKind::DiskFull => Fault::NoSpace { target, slack_bytes: 0, for_ms },
-        CauseKind::UnreliableLinks => {
-            Fault::Loss { links: Vec::new(), per_mille: GUESSED_LOSS_PER_MILLE, for_ms }
-        }
         CauseKind::Partition | CauseKind::Silence | CauseKind::Rejected => {
             let links = cause.links.iter().flat_map(|&(one, other)| [(one, other), (other, one)]);
             Fault::CutLinks { shape: Shape::Directed, links: links.collect(), for_ms }
@@ -279,7 +297,7 @@ fn action(cause: &Cause, from: WallMicros) -> Option<Action> {
             Fault::Delay { links: Vec::new(), from_ms, to_ms: from_ms + 1, for_ms }
         }
         CauseKind::ClockJump { by_ms } => Fault::ClockJump { target, by_ms },
-        CauseKind::NoProgress => return None,
+        CauseKind::NoProgress | CauseKind::UnreliableLinks => return None,
     };
     Some(Action::at((cause.from - from) / 1_000, fault))
 }
@@ -346,7 +364,7 @@ mod tests {
     use detcd_timeline::build_timeline;
     use detcd_timeline::diagnosis::diagnose;
     use detcd_timeline::record::{
-        CommitStall, EventKind, ExitCause, FailedWrites, Record, StallReason, TimedEvent,
+        CommitStall, EventKind, ExitCause, Record, StallReason, TimedEvent,
     };
     use detcd_timeline::recording::{Incarnation, TimedLine};
     use std::cell::Cell;
@@ -510,12 +528,40 @@ mod tests {
         assert!(made.warnings[1].contains("--set timeout_ms="));
     }
 
-    #[test]
-    fn timeouts_before_and_after_an_election_belong_to_its_outage() {
-        let failed_writes = vec![FailedWrites { period: 5 * SECOND..25 * SECOND, member: 2 }];
-        let timeline = build_timeline(&Record { failed_writes, ..record() });
+    /// The link between m0 and m1 is silent for two seconds, eight times.
+    fn flaps() -> Vec<Cause> {
+        let flap = |number: u64| Cause {
+            kind: CauseKind::Silence,
+            members: vec![0, 1],
+            links: vec![(0, 1)],
+            from: START + (9 + 3 * number) * SECOND,
+            to: START + (11 + 3 * number) * SECOND,
+            evidence: String::new(),
+        };
+        (0..8).map(flap).collect()
+    }
 
-        assert_eq!((timeline.outages.len(), longest_outage_us(&timeline)), (3, 20 * SECOND));
+    fn replan_links(causes: Vec<Cause>, unreliable_parts: Vec<Cause>) -> Replan {
+        let observations = observations();
+        let diagnosis =
+            Diagnosis { causes, unreliable_parts, start: START, ..diagnose(&observations) };
+        replan(&observations, &diagnosis, &timeline(), None, &|_| Ok(timeline())).unwrap()
+    }
+
+    #[test]
+    fn repeated_fault_causes_one_warning() {
+        let warnings = replan_links(flaps(), Vec::new()).warnings;
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+    }
+
+    #[test]
+    fn unreliable_links_are_replayed_as_their_silences() {
+        let first = flaps().remove(0);
+        let whole = Cause { kind: CauseKind::UnreliableLinks, to: START + 32 * SECOND, ..first };
+
+        let plan = replan_links(vec![whole], flaps()).plan;
+
+        assert_eq!(plan.actions, replan_links(flaps(), Vec::new()).plan.actions);
     }
 
     #[test]
@@ -547,7 +593,7 @@ mod tests {
     fn plan_preserves_faults_and_their_spacing() {
         let Replan { plan, recorded, replayed, warnings, .. } = replan_outage(&timeline());
         assert!(warnings.is_empty());
-        assert_eq!((recorded, replayed), (7_000_000, 7_000_000));
+        assert_eq!((recorded.total, replayed.total), (7_000_000, 7_000_000));
         assert_eq!((plan.options.members, plan.options.election_ms), (3, 1_000));
 
         // The plan first installs the recorded leader, and then repeats both kills, a second apart.

@@ -1,7 +1,7 @@
 //! Converts a list of events into a timeline, which holds each member's state over time and
 //! annotations for notable events.
 
-use crate::outage::outages;
+use crate::outage::add_outages;
 use crate::record::{
     Call, CallOutcome, EventKind, ExitCause, LostWrites, Nanos, Record, TimedEvent, Watch,
 };
@@ -67,6 +67,7 @@ pub fn build_timeline(record: &Record) -> Timeline {
         members,
         leaderships,
         outages: Vec::new(),
+        degraded: Vec::new(),
         faults: closed,
         clients,
         calls,
@@ -77,7 +78,7 @@ pub fn build_timeline(record: &Record) -> Timeline {
         messages: Vec::new(),
         focus: None,
     };
-    timeline.outages = outages(record, &timeline);
+    add_outages(record, &mut timeline);
     timeline.focus = timeline.failure_period();
 
     let elections = elections(&timeline);

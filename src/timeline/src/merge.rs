@@ -65,6 +65,11 @@ pub fn merge(observations: &Observations, diagnosis: &Diagnosis) -> Record {
     let mut failed_writes = diagnosis.failed_writes.clone();
     for failed in &mut failed_writes {
         failed.period = since(start, &failed.period);
+        failed.outage = failed.outage.as_ref().map(|outage| since(start, outage));
+    }
+    let mut isolations = diagnosis.isolations.clone();
+    for isolation in &mut isolations {
+        isolation.period = since(start, &isolation.period);
     }
 
     Record {
@@ -74,6 +79,8 @@ pub fn merge(observations: &Observations, diagnosis: &Diagnosis) -> Record {
         ids: member_list.ids.clone(),
         events,
         commit_stalls,
+        isolations,
+        stalled_commits: diagnosis.stalled_commits.iter().map(|one| since(start, one)).collect(),
         failed_writes,
         slow_sync: u64::try_from(SLOW_SYNC.as_nanos()).expect("duration should fit in u64"),
         end: (end - start) * 1_000,

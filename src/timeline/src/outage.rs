@@ -1,13 +1,15 @@
-//! Defines an outage: a period when writes failed or could not commit.
+//! Defines an outage: a period when a client with all endpoints could not get a write through.
 //!
 //! Having a leader does not imply availability. If both followers' disks hang, the leader remains
 //! but every write times out. Outages therefore combine several signals:
 //!
-//! - periods with no leader or a paused leader;
+//! - periods with no leader, or with a leader that is paused or partitioned from the quorum;
 //! - in a simulation, client write results;
-//! - in a real cluster, the stoppages and the failed writes that the diagnosis has found.
+//! - in a real cluster, the lost quorums, stalled commits and failed writes that the diagnosis has
+//!   found.
 //!
-//! A single unavailable member is not an outage, because its clients fail over to the others.
+//! Writes that fail on some members while the cluster commits are degraded service instead, because
+//! their clients can fail over to the other members.
 
 use crate::periods::{Period, Periods, SECOND, length_us, overlap};
 use crate::record::{CallOutcome, Record, StallReason};
@@ -16,41 +18,32 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 /// A write this slow counts as failed even if it eventually succeeds.
-const HANGING_WRITE: Micros = SECOND;
-/// Timeouts this soon after a cluster outage do not count as a separate outage.
+pub(crate) const STALL_MIN: Micros = SECOND;
+/// Timeouts this soon after an outage do not count as degraded service.
 const OUTAGE_GRACE: Micros = 2 * SECOND;
+/// On average, a commit precedes or follows the nearest per-second summary by this much.
+const SUMMARY_OFFSET: Micros = SECOND / 2;
 /// Maximum number of faults listed in an outage description.
 const FAULTS_MAX: usize = 3;
 
-/// Returns a record's outages, sorted by start time. `timeline` must be otherwise complete.
-pub(crate) fn outages(record: &Record, timeline: &Timeline) -> Vec<Outage> {
+/// Sets the outages and the degraded periods of `timeline`, which must be otherwise complete.
+pub(crate) fn add_outages(record: &Record, timeline: &mut Timeline) {
     let evidence = OutageEvidence {
         record,
         timeline,
         leaderless: leaderless(timeline),
-        paused_leaders: paused_leaders(timeline),
+        blocked_leaders: blocked_leaders(record, timeline),
         failing_writes: failing_writes(record, timeline),
     };
 
-    // Start with the cluster-wide outages.
-    let mut periods: Vec<Period> =
-        evidence.leaderless.iter().chain(evidence.failing_writes.iter()).collect();
-    periods.extend(evidence.paused_leaders.iter().map(|(period, _)| period.clone()));
-    periods.extend(record.commit_stalls.iter().map(|stall| stall.period.clone()));
-    let cluster_outages = Periods::of(periods);
-    let mut outages: Vec<Outage> =
-        cluster_outages.iter().map(|period| evidence.of_cluster(period)).collect();
+    let periods = evidence.periods();
+    let outages = periods.iter().map(|period| evidence.of_cluster(period)).collect();
 
-    // At other times, writes may have failed although the cluster could commit.
     let failing = Periods::of(record.failed_writes.iter().map(|failed| failed.period.clone()));
-    for period in failing.without(&cluster_outages).iter() {
-        if length_us(&period) >= OUTAGE_GRACE {
-            outages.push(evidence.of_members(period));
-        }
-    }
-
-    outages.sort_by_key(|outage| outage.from);
-    outages
+    let degraded = failing.without(&periods);
+    let degraded = degraded.iter().filter(|period| length_us(period) >= OUTAGE_GRACE);
+    timeline.degraded = degraded.map(|period| evidence.of_members(period)).collect();
+    timeline.outages = outages;
 }
 
 /// The evidence used to identify and describe outages.
@@ -58,13 +51,33 @@ struct OutageEvidence<'a> {
     record: &'a Record,
     timeline: &'a Timeline,
     leaderless: Periods,
-    /// Each pause of a leader, with its name.
-    paused_leaders: Vec<(Period, &'a str)>,
+    /// The periods when the leader could not commit, each with the reason.
+    blocked_leaders: Vec<(Period, String)>,
     /// Periods when simulated clients' writes hung or failed and no write succeeded.
     failing_writes: Periods,
 }
 
 impl OutageEvidence<'_> {
+    fn periods(&self) -> Periods {
+        let Record { commit_stalls, stalled_commits, failed_writes, .. } = self.record;
+        let mut periods = Vec::from_iter(self.leaderless.iter().chain(self.failing_writes.iter()));
+        periods.extend(self.blocked_leaders.iter().map(|(period, _)| period.clone()));
+        periods.extend(commit_stalls.iter().map(|stall| stall.period.clone()));
+        periods.extend(failed_writes.iter().filter_map(|failed| failed.outage.clone()));
+        let known = Periods::of(periods);
+
+        // A stall lasted longer than the summaries prove. Estimate its ends, unless other evidence
+        // dates them.
+        let stalls = stalled_commits.iter().map(|stall| {
+            if known.overlaps(stall) {
+                return stall.clone();
+            }
+            let end = (stall.end + SUMMARY_OFFSET).min(self.timeline.end);
+            stall.start.saturating_sub(SUMMARY_OFFSET)..end
+        });
+        known.union(&Periods::of(stalls))
+    }
+
     /// Describes a period when the visible part of the cluster made no progress.
     fn of_cluster(&self, period: Period) -> Outage {
         let mut minority: BTreeSet<usize> = BTreeSet::new();
@@ -91,11 +104,13 @@ impl OutageEvidence<'_> {
             }
         }
 
+        let is_stalled = self.record.stalled_commits.iter().any(|stall| overlap(stall, &period));
+        let has_hung = self.failing_writes.overlaps(&period) || is_stalled;
         let verb = match (self.has_failed_write(&period), is_slow) {
             (false, _) if is_full && !is_blocked => "were restricted",
             (true, true) => "hung or failed",
             (true, false) => "failed",
-            (false, _) if is_slow || self.failing_writes.overlaps(&period) => "hung",
+            (false, _) if is_slow || has_hung => "hung",
             (false, _) => "could not commit",
         };
 
@@ -123,8 +138,8 @@ impl OutageEvidence<'_> {
     /// Explains an outage by the `reasons` for its stoppages, or else by the leader's state.
     fn explain(&self, period: &Period, mut reasons: Vec<String>) -> String {
         if reasons.is_empty() {
-            let pauses = self.paused_leaders.iter().filter(|(pause, _)| overlap(pause, period));
-            reasons.extend(pauses.map(|(_, name)| format!("the leader {name} is paused")));
+            let blocked = self.blocked_leaders.iter().filter(|(one, _)| overlap(one, period));
+            reasons.extend(blocked.map(|(_, reason)| reason.clone()));
         }
 
         // Deduplicate the reasons.
@@ -168,20 +183,24 @@ fn leaderless(timeline: &Timeline) -> Periods {
     Periods::of(timeline.leaderless(LEADER_TRANSFER_MAX).into_iter().map(|(from, to)| from..to))
 }
 
-/// A paused leader keeps its role until the others replace it.
-fn paused_leaders(timeline: &Timeline) -> Vec<(Period, &str)> {
-    let mut pauses = Vec::new();
+/// A leader that is paused or partitioned keeps its role until it steps down or is replaced.
+fn blocked_leaders(record: &Record, timeline: &Timeline) -> Vec<(Period, String)> {
+    let mut blocked = Vec::new();
     for leadership in &timeline.leaderships {
         let Some(member) = leadership.member else { continue };
         let lane = &timeline.members[member];
-        for &(from, to) in &lane.pauses {
-            let period = from.max(leadership.from)..to.min(leadership.to);
+
+        let pauses = lane.pauses.iter().map(|&(from, to)| (from..to, "is paused"));
+        let isolations = record.isolations.iter().filter(|isolation| isolation.member == member);
+        let isolations = isolations.map(|one| (one.period.clone(), "reaches no majority"));
+        for (fault, state) in pauses.chain(isolations) {
+            let period = fault.start.max(leadership.from)..fault.end.min(leadership.to);
             if length_us(&period) >= LEADER_TRANSFER_MAX {
-                pauses.push((period, lane.name.as_str()));
+                blocked.push((period, format!("the leader {} {state}", lane.name)));
             }
         }
     }
-    pauses
+    blocked
 }
 
 /// Returns the periods after the first election when writes hung or failed and no write succeeded.
@@ -193,12 +212,12 @@ fn failing_writes(record: &Record, timeline: &Timeline) -> Periods {
         let has_failed = match call.outcome {
             CallOutcome::Succeeded => {
                 successes.push(period.end);
-                length_us(&period) >= HANGING_WRITE
+                length_us(&period) >= STALL_MIN
             }
             CallOutcome::Failed | CallOutcome::Unknown => true,
             // The request was at fault, not the cluster.
             CallOutcome::Rejected => false,
-            CallOutcome::Pending => length_us(&period) >= HANGING_WRITE,
+            CallOutcome::Pending => length_us(&period) >= STALL_MIN,
         };
         if has_failed {
             // Give immediate failures a nonzero length, because empty periods are dropped.
@@ -219,7 +238,7 @@ fn failing_writes(record: &Record, timeline: &Timeline) -> Periods {
     for gap in boundaries.windows(2) {
         periods.extend(Periods::one(&(gap[0]..gap[1])).intersection(&failures).span());
     }
-    periods.retain(|period| length_us(period) >= HANGING_WRITE);
+    periods.retain(|period| length_us(period) >= STALL_MIN);
     Periods::of(periods)
 }
 

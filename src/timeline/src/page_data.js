@@ -178,6 +178,10 @@ function describe() {
 
   const members = data.members.length === 1 ? "one member" : `${data.members.length} members`;
   const parts = [`${length(END)} with ${members}.`, outageSummary()];
+  if (data.degraded.length) {
+    const total = length(totalLength(data.degraded));
+    parts.push(`Service was degraded for ${total}: writes timed out on some members.`);
+  }
   if (outcomes.length) parts.push(`Of ${data.calls.length} calls: ${outcomes.join(", ")}.`);
   if (SHOWS_DURABLE && data.violation) {
     const at = data.violation.at;
@@ -190,17 +194,19 @@ function describe() {
   document.querySelector('[data-do="outage"]').disabled = !data.outages.length;
 }
 
+const lasted = (period) => period.to - period.from;
+const totalLength = (periods) => periods.reduce((sum, period) => sum + lasted(period), 0);
+
 // Describes the longest outage and totals the rest.
 function outageSummary() {
   if (!data.outages.length) return "No outage was seen.";
 
-  const lasted = (outage) => outage.to - outage.from;
   const longest = data.outages.reduce((one, other) => lasted(other) > lasted(one) ? other : one);
   const until = longest.to >= data.end ? "the end" : shortMoment(longest.to);
   const summary = `${length(lasted(longest))}: ${longest.symptom} ` +
     `from ${shortMoment(longest.from)} to ${until}${longest.explanation}.`;
   if (data.outages.length === 1) return `An outage of ${summary}`;
 
-  const total = data.outages.reduce((sum, outage) => sum + lasted(outage), 0);
+  const total = totalLength(data.outages);
   return `${data.outages.length} outages, ${length(total)} in total. The longest lasted ${summary}`;
 }

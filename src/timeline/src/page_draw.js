@@ -11,6 +11,8 @@ const OUTAGE = 20, GAP = 12, CALL = 18, LIFELINE = 64;
 
 // The visible period, the time under the cursor, and the selected position in the list of events.
 const view = { from: 0, to: END, at: null, chosen: -1 };
+// No lane is wide enough for a label with more words.
+const WORDS_MAX = 60;
 const CHECKPOINT = "\u25c6";
 const FONT = '12px system-ui, "Segoe UI", "Helvetica Neue", Arial, sans-serif';
 
@@ -24,12 +26,14 @@ function readColours() {
   for (const name of names) colours[name] = style.getPropertyValue("--" + name).trim();
 }
 
+const hasOutageLane = () => data.outages.length + data.degraded.length > 0;
+
 // Computes the y coordinate of the top of each lane.
 function layout() {
   const lanes = { axis: 0 };
   let y = AXIS;
   lanes.leader = y; y += LEADER_BAR + 8;
-  lanes.outages = y; y += data.outages.length ? OUTAGE + 8 : 0;
+  lanes.outages = y; y += hasOutageLane() ? OUTAGE + 8 : 0;
   lanes.faults = y; y += Math.max(faultRows, data.faults.length ? 1 : 0) * FAULT;
   y += data.faults.length ? 10 : 0;
   lanes.notes = y; y += notes.length ? FAULT + 6 : 0;
@@ -110,17 +114,26 @@ function box(pen, from, to, y, height, least = 1) {
   return { left, w };
 }
 
-// Writes a text into the `place` that `box` returned, shortened with ".." if it does not fit. A
-// `background` keeps the text readable on a pattern.
-function label(pen, text, place, y, colour, background) {
-  if (!place || place.w < 26) return;
-  const room = place.w - 10;
-  let shown = text;
-  if (pen.measureText(shown).width > room) {
-    while (shown && pen.measureText(shown + "..").width > room) shown = shown.slice(0, -1);
-    if (shown.length < 3) return;
-    shown += "..";
+// Shortens a sentence word by word, as alternatives for `label`. A single word explains nothing.
+function* shortened(text) {
+  yield text;
+  const words = text.split(" ");
+  for (let count = Math.min(words.length - 1, WORDS_MAX); count >= 2; count--) {
+    yield words.slice(0, count).join(" ").replace(/[,:;]$/, "") + "\u2026";
   }
+}
+
+// Writes the first of `texts` that fits into the `place` that `box` returned, if any. A
+// `background` keeps the text readable on a pattern.
+function label(pen, texts, place, y, colour, background) {
+  if (!place || place.w < 20) return;
+  let shown = null;
+  for (const text of texts) {
+    if (pen.measureText(text).width > place.w - 8) continue;
+    shown = text;
+    break;
+  }
+  if (shown === null) return;
   if (background) {
     pen.fillStyle = background;
     pen.fillRect(place.left + 3, y - 7, pen.measureText(shown).width + 4, 14);
@@ -179,19 +192,29 @@ function drawLeaderships(pen) {
     // A minority can't know whether the others had a leader.
     const isPartial = data.outages.some((outage) =>
       outage.is_partial && outage.from <= period.from && period.from < outage.to);
-    const text = led ? `${memberName(period.member)} leads, term ${period.term}`
-      : `no leader ${isPartial ? "in sight " : ""}${length(period.to - period.from)}`;
-    label(pen, text, place, lanes.leader + LEADER_BAR / 2, led ? "#fff" : colours.ink);
+    const who = led ? memberName(period.member) : `no leader${isPartial ? " in sight" : ""}`;
+    const texts = led ? [`${who} leads, term ${period.term}`, `${who} leads`, who]
+      : [`${who} ${length(period.to - period.from)}`, who, "none"];
+    label(pen, texts, place, lanes.leader + LEADER_BAR / 2, led ? "#fff" : colours.ink);
   }
 }
 
-// Draws the times in which writes failed or could not commit.
+// Draws the outages, and the periods of degraded service as paler bars.
 function drawOutages(pen) {
+  for (const period of data.degraded) {
+    pen.fillStyle = colours.outage;
+    pen.globalAlpha = 0.22;
+    const place = box(pen, period.from, period.to, lanes.outages, OUTAGE, 2);
+    pen.globalAlpha = 1;
+    const texts = [`degraded: ${period.symptom}`, "degraded"];
+    label(pen, texts, place, lanes.outages + OUTAGE / 2, colours.ink);
+  }
   for (const outage of data.outages) {
     pen.fillStyle = colours.outage;
     const place = box(pen, outage.from, outage.to, lanes.outages, OUTAGE, 2);
-    const text = `${outage.symptom} for ${length(outage.to - outage.from)}`;
-    label(pen, text, place, lanes.outages + OUTAGE / 2, colours.paper);
+    const duration = length(outage.to - outage.from);
+    const texts = [`${outage.symptom} for ${duration}`, duration];
+    label(pen, texts, place, lanes.outages + OUTAGE / 2, colours.paper);
   }
 }
 
@@ -207,7 +230,7 @@ function drawFaults(pen) {
     const edge = width() - RIGHT;
     const end = fault.next === undefined ? edge : Math.min(x(fault.next), edge);
     const room = { left: place.left + 3, w: end - place.left - 3 };
-    label(pen, fault.description, room, y + FAULT / 2, colours.ink);
+    label(pen, shortened(fault.description), room, y + FAULT / 2, colours.ink);
   }
 }
 
@@ -224,7 +247,7 @@ function drawNotes(pen) {
     const before = Math.min(tick.left - free, needed);
     const place = after >= before ? { left: tick.left, w: Math.min(after, needed) }
       : { left: tick.left - before, w: before };
-    label(pen, note.description, place, lanes.notes + FAULT / 2, colours.ink);
+    label(pen, shortened(note.description), place, lanes.notes + FAULT / 2, colours.ink);
     free = Math.max(tick.left, place.left + place.w);
   });
 }
@@ -267,15 +290,15 @@ function drawMember(pen, lane, member, patterns) {
     const light = ["leader", "down", "start-failed"].includes(span.state);
     const dark = ["candidate", "pre-candidate"].includes(span.state) ? "#241a06" : colours.ink;
     const room = place && unpausedPlace(span, lane.pauses);
-    label(pen, roleAndTerm(span), room, top + ROLE / 2, light ? "#fff" : dark);
+    label(pen, [roleAndTerm(span), roleOf(span)], room, top + ROLE / 2, light ? "#fff" : dark);
   }
 
   for (const [from, to] of lane.pauses) {
     pen.fillStyle = patterns.pause;
     const place = box(pen, from, to, top, ROLE, 2);
     const span = spanAt(lane.spans, from);
-    const text = span && place?.w > 170 ? `paused: ${roleAndTerm(span)}` : "paused";
-    label(pen, text, place, top + ROLE / 2, colours.ink, colours.paper);
+    const texts = span ? [`paused: ${roleAndTerm(span)}`, "paused"] : ["paused"];
+    label(pen, texts, place, top + ROLE / 2, colours.ink, colours.paper);
   }
 
   drawCurves(pen, lane, top + ROLE + 4);
@@ -298,8 +321,8 @@ function drawMember(pen, lane, member, patterns) {
   for (const [from, to] of lane.stalls) {
     pen.fillStyle = colours.stall;
     const place = box(pen, from, to, top + ROLE + CURVE - 2, DISK, 2);
-    label(pen, `sync ${length(to - from)}`, place && place.w > 70 ? place : null,
-      top + ROLE + CURVE + 5, "#fff");
+    const duration = length(to - from);
+    label(pen, [`sync ${duration}`, duration], place, top + ROLE + CURVE + 5, "#fff");
   }
 }
 
@@ -368,7 +391,7 @@ function drawClients(pen) {
       const text = `${length(call.to - call.from)}: ${call.description}`;
       // The label's background must leave some of the bar's color visible.
       const room = { left: place.left + 6, w: place.w - 40 };
-      label(pen, text, room, y + CALL / 2, colours.ink, colours.paper);
+      label(pen, shortened(text), room, y + CALL / 2, colours.ink, colours.paper);
     }
   });
 }
@@ -430,7 +453,7 @@ function drawNames(pen) {
   };
 
   name("leader", lanes.leader + LEADER_BAR / 2, colours.ink, "600 ");
-  if (data.outages.length) name("outages", lanes.outages + OUTAGE / 2, colours.outage, "600 ");
+  if (hasOutageLane()) name("outages", lanes.outages + OUTAGE / 2, colours.outage, "600 ");
   if (data.faults.length) name("faults", lanes.faults + FAULT / 2, colours.fault, "600 ");
   if (notes.length) name("notes", lanes.notes + FAULT / 2, colours.ink, "600 ");
   data.members.forEach((lane, member) => {

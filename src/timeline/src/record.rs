@@ -170,6 +170,17 @@ pub struct FailedWrites {
     pub period: Range<u64>,
     /// A position in the list of names.
     pub member: usize,
+    /// The part of `period` in which the other members could not serve writes either, if any.
+    pub outage: Option<Range<u64>>,
+}
+
+/// A period when one member of a real cluster was partitioned from the quorum.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Isolation {
+    /// The period, in the same units as in [`CommitStall`].
+    pub period: Range<u64>,
+    /// A position in the list of names.
+    pub member: usize,
 }
 
 /// A guarantee violation. Only the simulator checks guarantees.
@@ -204,6 +215,11 @@ pub struct Record {
     /// Periods when the cluster could not commit. Used only for real clusters, where client
     /// requests are not recorded.
     pub commit_stalls: Vec<CommitStall>,
+    /// Periods when a member was partitioned from the quorum. Used only for real clusters.
+    pub isolations: Vec<Isolation>,
+    /// Periods between summaries in which the leader committed nothing although writes were
+    /// waiting, in microseconds. Used only for real clusters.
+    pub stalled_commits: Vec<Range<u64>>,
     /// Periods when writes failed. Used only for real clusters.
     pub failed_writes: Vec<FailedWrites>,
     /// The streams of all watchers.

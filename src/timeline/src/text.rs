@@ -168,24 +168,35 @@ fn leaders(out: &mut String, timeline: &Timeline) {
     }
 }
 
-/// Prints the periods when writes failed or could not commit, each with its reason.
+/// Prints the outages and the periods of degraded service, each with its reason.
 fn outages(out: &mut String, timeline: &Timeline) {
     if timeline.outages.is_empty() {
         line(out, format_args!("no outage was seen"));
     }
 
-    for Outage { from, to, symptom, explanation, .. } in &timeline.outages {
-        let duration = format_duration(to - from);
-        let since = format_time(timeline, *from);
-        let until = if *to >= timeline.end { "the end".into() } else { format_time(timeline, *to) };
-        let text = format!("outage of {duration}: {symptom} from {since} to {until}{explanation}");
-        line(out, format_args!("{text}"));
+    for outage in &timeline.outages {
+        line(out, format_args!("outage of {}", describe(timeline, outage)));
+    }
+    if timeline.outages.len() > 1 {
+        let total = format_duration(timeline.outage_time());
+        line(out, format_args!("{} outages, {total} in total", timeline.outages.len()));
+    }
+    for period in &timeline.degraded {
+        line(out, format_args!("degraded for {}", describe(timeline, period)));
     }
 
     let is_real = timeline.wall_us.is_some();
     if is_real && !timeline.faults.is_empty() {
         line(out, format_args!("{OUTAGE_CAVEAT}"));
     }
+}
+
+fn describe(timeline: &Timeline, outage: &Outage) -> String {
+    let Outage { from, to, symptom, explanation, .. } = outage;
+    let duration = format_duration(to - from);
+    let since = format_time(timeline, *from);
+    let until = if *to >= timeline.end { "the end".into() } else { format_time(timeline, *to) };
+    format!("{duration}: {symptom} from {since} to {until}{explanation}")
 }
 
 /// Summarizes the outcomes of requests in flight during a period. Empty if there were none.

@@ -23,8 +23,10 @@ pub struct Timeline {
     pub(crate) members: Vec<Lane>,
     /// Consecutive periods that cover the whole timeline, each with one leader or with none.
     pub leaderships: Vec<Leadership>,
-    /// Sorted, disjoint periods when writes failed or could not commit.
+    /// Sorted, disjoint periods when no member could serve writes.
     pub outages: Vec<Outage>,
+    /// Sorted, disjoint periods when writes failed on some members, but the cluster could commit.
+    pub(crate) degraded: Vec<Outage>,
     pub(crate) faults: Vec<FaultBand>,
     pub(crate) clients: Vec<String>,
     pub(crate) calls: Vec<CallBar>,
@@ -109,7 +111,7 @@ pub struct Leadership {
     pub term: u64,
 }
 
-/// A period when writes failed or could not commit.
+/// A period when no member could serve writes, or one of degraded service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Outage {
     /// Start time.

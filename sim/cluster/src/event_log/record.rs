@@ -65,8 +65,6 @@ pub fn record(
         ids: event_log.ids().clone(),
         events,
         calls,
-        commit_stalls: Vec::new(),
-        failed_writes: Vec::new(),
         watches: histories
             .flat_map(|history| &history.streams)
             .map(|stream| watch(event_log, stream))
@@ -79,7 +77,7 @@ pub fn record(
         }),
         slow_sync: options.heartbeat_ms * MILLISECOND,
         end,
-        wall_us: None,
+        ..Record::default()
     })
 }
 

@@ -1,12 +1,16 @@
 //! Derives each member's periods of uptime and lost peer contact from the recordings.
 
 use super::members::MemberList;
+use crate::outage::STALL_MIN;
 use crate::periods::{Period, Periods, SECOND, before};
 use crate::recording::{Incarnation, Observations, Recording, Unreached, WallMicros};
-use detcd_env::flight::line::{LineKind, Vitals};
+use detcd_env::flight::line::{LineKind, Summary, Vitals};
 
 /// Maximum gap between a running member's lines. A longer gap is recorded as a pause.
 pub(super) const LINE_GAP_US: u64 = 3 * SECOND / 2;
+
+/// The number of unanswered heartbeats from which a link counts as silent.
+const MISSED_HEARTBEATS: u64 = 5;
 
 /// Input to the diagnosis rules.
 pub(super) struct Evidence<'a> {
@@ -14,6 +18,8 @@ pub(super) struct Evidence<'a> {
     pub(super) members: Vec<Member<'a>>,
     /// The longest election timeout of any member.
     pub(super) election_us: u64,
+    /// The longest heartbeat interval of any member.
+    heartbeat_us: u64,
     /// The time of the last line.
     pub(super) end: WallMicros,
 }
@@ -73,7 +79,10 @@ impl<'a> Evidence<'a> {
 
         let timeouts = observations.recordings.iter().map(|recording| recording.writer.election_ms);
         let election_us = timeouts.max().unwrap_or(0).clamp(1, 3_600_000) * 1_000;
-        let mut evidence = Evidence { member_list, members, election_us, end: observations.end() };
+        let intervals = observations.recordings.iter().map(|one| one.writer.heartbeat_ms);
+        let heartbeat_us = intervals.max().unwrap_or(0).min(3_600_000) * 1_000;
+        let end = observations.end();
+        let mut evidence = Evidence { member_list, members, election_us, heartbeat_us, end };
         for observer in 0..member_list.names.len() {
             for incarnation in evidence.members[observer].incarnations() {
                 evidence.add_contacts(observer, incarnation);
@@ -86,6 +95,17 @@ impl<'a> Evidence<'a> {
         evidence
     }
 
+    /// The shortest silence that a leader can detect. It expects a response to every heartbeat,
+    /// whereas followers only ping each other a few times per election timeout.
+    pub(super) fn silence_min_us(&self) -> u64 {
+        self.election_us.min(STALL_MIN.max(MISSED_HEARTBEATS * self.heartbeat_us))
+    }
+
+    /// Whether `member` was the leader when it recorded `vitals`.
+    pub(super) fn leads(&self, member: usize, vitals: &Vitals) -> bool {
+        self.member_list.position(&vitals.leader) == Some(member)
+    }
+
     /// Adds what one process of `observer` has seen of the other members.
     fn add_contacts(&mut self, observer: usize, incarnation: &Incarnation) {
         for (id, &peer) in &self.member_list.ids {
@@ -93,9 +113,7 @@ impl<'a> Evidence<'a> {
             let mut contact = Contact { observer, ..Contact::default() };
             for line in &incarnation.lines {
                 match &line.kind {
-                    LineKind::Summary(summary) if let Some(vitals) = &summary.vitals => {
-                        contact.sample(line.at, vitals, &id, self.election_us);
-                    }
+                    LineKind::Summary(summary) => contact.sample(line.at, summary, &id, self),
                     LineKind::PeerBack { peer } if *peer == id => contact.close(line.at),
                     _ => {}
                 }
@@ -181,18 +199,27 @@ impl<'a> Member<'a> {
 }
 
 impl Contact {
-    fn sample(&mut self, at: WallMicros, vitals: &Vitals, peer: &String, election_us: u64) {
+    fn sample(&mut self, at: WallMicros, summary: &Summary, peer: &String, evidence: &Evidence) {
+        let Some(vitals) = &summary.vitals else { return };
         let Some(silent_ms) = vitals.silent_ms.get(peer) else { return self.close(at) };
         let silent = before(at, silent_ms.saturating_mul(1_000));
         self.known.get_or_insert(at..at).end = silent.start;
 
-        // A message has arrived since the previous sample.
-        if self.open().is_some_and(|open| silent.start > open.period.end) {
-            self.close(silent.start);
+        // A message has arrived since the previous sample. Only the time of the last one is
+        // recorded, so the number of answered heartbeats dates the first.
+        if let Some(open) = self.open()
+            && silent.start > open.period.end
+        {
+            let responses = summary.round_trips.get(peer).map_or(0, |trips| trips.count);
+            let contact_us = responses.saturating_sub(1).saturating_mul(evidence.heartbeat_us);
+            let end = silent.start.saturating_sub(contact_us).max(open.period.end);
+            self.close(end);
         }
 
+        let is_leader = evidence.leads(self.observer, vitals);
+        let min_us = if is_leader { evidence.silence_min_us() } else { evidence.election_us };
         let is_refused = vitals.refused.contains(peer);
-        if is_refused || at - silent.start >= election_us {
+        if is_refused || at - silent.start >= min_us {
             self.extend(silent, is_refused);
         }
     }

@@ -3,9 +3,10 @@
 //! `doctor`, `top`, the hints, the timeline and the replay all take their causes from [`diagnose`].
 //! `evidence` turns the lines of the recordings into periods, and `process`, `disk`, `network` and
 //! `progress` hold the rules. `cargo sim diagnosis` scores them against known faults. `quorum`
-//! detects quorum loss, and `progress` detects write failures.
+//! detects quorum loss, `commits` a stalled commit index, and `progress` write failures.
 
 mod cause;
+mod commits;
 mod disk;
 mod evidence;
 mod members;
@@ -20,11 +21,17 @@ mod tests;
 pub use cause::{Cause, CauseKind};
 pub use members::MemberList;
 
-use crate::record::{CommitStall, FailedWrites, StallReason};
+use crate::periods::{Period, Periods, SECOND};
+use crate::record::{CommitStall, FailedWrites, Isolation, StallReason};
 use crate::recording::{Observations, WallMicros};
 use crate::timeline::format_duration;
 use evidence::{Evidence, LINE_GAP_US};
+use network::NetworkFaults;
 use quorum::Quorums;
+
+/// Outages that recur within this time are treated as one ongoing problem. A new one can take two
+/// seconds to appear in the summaries.
+const RECURRENCE_US: u64 = 3 * SECOND;
 
 /// The faults of a cluster in a window of time, whether or not they have caused an outage.
 #[derive(Clone, Debug, Default)]
@@ -33,15 +40,21 @@ pub struct Diagnosis {
     pub member_list: MemberList,
     /// The faults, sorted by their start.
     pub causes: Vec<Cause>,
+    /// The link failures and delays that make up the causes of the kind `UnreliableLinks`.
+    pub unreliable_parts: Vec<Cause>,
     /// Timestamp of the first recorded line.
     pub start: WallMicros,
     /// Timestamp of the last recorded line.
     pub end: WallMicros,
     /// Sorted, disjoint periods of quorum loss.
     pub lost_quorums: Vec<CommitStall>,
+    /// Periods when a voter was partitioned from a quorum that the others had.
+    pub isolations: Vec<Isolation>,
+    /// Sorted, disjoint periods when the leader committed nothing although writes were waiting.
+    pub stalled_commits: Vec<Period>,
     /// Periods when members observed write failures.
     pub failed_writes: Vec<FailedWrites>,
-    /// Members on which writes still appear to be failing.
+    /// Members on which writes still appear to be failing, and not because of their own faults.
     pub failing_members: Vec<usize>,
     /// The maximum number of voters that any leader could replicate to at the end, including
     /// itself.
@@ -55,39 +68,52 @@ pub fn diagnose(observations: &Observations) -> Diagnosis {
     let start = observations.start();
     let end = observations.end();
 
-    let causes = causes(&evidence, start);
-    let quorums = Quorums::of(observations, &evidence, &causes);
+    // Each rule considers only the symptoms that earlier rules have not explained.
+    let mut causes = member_faults(&evidence);
+    let NetworkFaults { causes: link_faults, unreliable_parts } =
+        network::faults(&evidence, &causes);
+    causes.extend(link_faults);
+    complete(&mut causes, &evidence, start);
+
+    let quorums = Quorums::of(observations, &evidence, &causes, &unreliable_parts);
+    let lost_quorums = quorums.lost();
+    let failed_writes = progress::failed_writes(&evidence, &quorums, &lost_quorums);
     Diagnosis {
         start,
         end,
-        lost_quorums: quorums.lost(),
+        lost_quorums,
+        isolations: quorums.isolations(),
+        stalled_commits: commits::stalls(&evidence),
         working_voters: quorums.working_voters_at(end),
-        failed_writes: progress::failed_writes(&evidence),
-        failing_members: progress::failing_members(&evidence, &causes),
+        failing_members: progress::failing_members(&evidence, &causes, &failed_writes),
+        failed_writes,
         causes,
+        unreliable_parts,
         member_list,
     }
 }
 
-/// Runs the diagnosis rules in order. Each rule considers only the symptoms that earlier rules have
-/// not explained. No returned fault begins before `start`.
-fn causes(evidence: &Evidence, start: WallMicros) -> Vec<Cause> {
+fn member_faults(evidence: &Evidence) -> Vec<Cause> {
     let mut causes = Vec::new();
     for member in 0..evidence.members.len() {
         causes.extend(process::causes(evidence, member));
         causes.extend(disk::causes(evidence, member));
     }
-    causes.extend(network::causes(evidence, &causes));
-    for cause in &mut causes {
+    causes
+}
+
+/// Adds the failed writes that `causes` do not explain, and sorts all of them. Afterward, no fault
+/// begins before `start`.
+fn complete(causes: &mut Vec<Cause>, evidence: &Evidence, start: WallMicros) {
+    for cause in causes.iter_mut() {
         rejection::explain_absence(evidence, cause);
     }
-    causes.extend(progress::causes(evidence, &causes));
+    causes.extend(progress::causes(evidence, causes));
 
-    for cause in &mut causes {
+    for cause in causes.iter_mut() {
         cause.from = cause.from.max(start).min(cause.to);
     }
     causes.sort_by_key(|cause| (cause.from, cause.members[0], cause.kind));
-    causes
 }
 
 impl Diagnosis {
@@ -138,11 +164,25 @@ impl Diagnosis {
             return Some(self.explain(reason));
         }
 
-        if self.failing_members.is_empty() {
-            return None;
+        if let Some(stall) = self.stalled_commits.last().filter(|stall| stall.end >= self.end) {
+            let duration = format_duration(stall.end - stall.start);
+            return Some(format!("No write has committed for {duration}."));
         }
-        let names = self.member_list.join_names(self.failing_members.iter().copied());
-        Some(format!("Writes to {names} have failed in the last few seconds."))
+
+        if !self.failing_members.is_empty() {
+            let names = self.member_list.join_names(self.failing_members.iter().copied());
+            return Some(format!("Writes to {names} have failed in the last few seconds."));
+        }
+
+        self.has_recurring_outage().then(|| "Writes are stalling repeatedly.".to_string())
+    }
+
+    /// Whether the recordings end between two outages of a series, as with a flapping link.
+    fn has_recurring_outage(&self) -> bool {
+        let lost = self.lost_quorums.iter().map(|stall| stall.period.clone());
+        let outages = Vec::from_iter(Periods::of(lost.chain(self.stalled_commits.clone())).iter());
+        let [.., previous, last] = &outages[..] else { return false };
+        last.start <= previous.end + RECURRENCE_US && self.end <= last.end + RECURRENCE_US
     }
 
     fn explain(&self, reason: &StallReason) -> String {

@@ -23,8 +23,16 @@ const PARTITION_MIN_US: u64 = 4 * SECOND;
 /// the longest quiet interval within one such fault.
 const LOSS_GAP_US: u64 = 15 * SECOND;
 
+/// The faults of the network.
+#[derive(Default)]
+pub(super) struct NetworkFaults {
+    pub(super) causes: Vec<Cause>,
+    /// The link failures and delays that were merged into a cause of the kind `UnreliableLinks`.
+    pub(super) unreliable_parts: Vec<Cause>,
+}
+
 /// Returns the network faults. `others` holds the member faults that were already diagnosed.
-pub(super) fn causes(evidence: &Evidence, others: &[Cause]) -> Vec<Cause> {
+pub(super) fn faults(evidence: &Evidence, others: &[Cause]) -> NetworkFaults {
     let count = evidence.members.len();
     let alive: Vec<Periods> = (0..count).map(|member| alive(evidence, member, others)).collect();
 
@@ -52,12 +60,12 @@ pub(super) fn causes(evidence: &Evidence, others: &[Cause]) -> Vec<Cause> {
         }
     }
 
-    let mut causes = take_unreliable_links(&mut link_failures, &mut delays, evidence);
+    let mut faults = take_unreliable_links(&mut link_failures, &mut delays, evidence);
     for failure in link_failures {
-        add_to_same_fault(&mut causes, failure, evidence);
+        add_to_same_fault(&mut faults.causes, failure, evidence);
     }
-    causes.extend(delays);
-    causes
+    faults.causes.extend(delays);
+    faults
 }
 
 /// Merges slow round trips and the brief link failures among them into one cause. With a third of
@@ -66,7 +74,7 @@ fn take_unreliable_links(
     link_failures: &mut Vec<Cause>,
     delays: &mut Vec<Cause>,
     evidence: &Evidence,
-) -> Vec<Cause> {
+) -> NetworkFaults {
     let is_short = |failure: &Cause| {
         failure.kind != CauseKind::Rejected && failure.to - failure.from < LOSS_GAP_US
     };
@@ -74,7 +82,7 @@ fn take_unreliable_links(
     let episodes =
         Periods::of(symptoms.map(|cause| cause.from..cause.to)).merge_within(LOSS_GAP_US);
 
-    let mut causes = Vec::new();
+    let mut faults = NetworkFaults::default();
     for mut period in episodes.iter() {
         let episode = period.clone();
         let is_within = |cause: &Cause| overlap(&(cause.from..cause.to), &episode);
@@ -94,20 +102,21 @@ fn take_unreliable_links(
             link_failures.extract_if(.., |failure| is_part(failure)).collect();
         let silences = pluralize(parts.len() as u64, "time");
         parts.extend(delays.extract_if(.., |delay| is_within(delay)));
-        let links: BTreeSet<_> = parts.into_iter().flat_map(|part| part.links).collect();
+        let links: BTreeSet<_> = parts.iter().flat_map(|part| part.links.clone()).collect();
+        faults.unreliable_parts.extend(parts);
 
         if period.end + SLOW_GAP_US >= evidence.end {
             period.end = evidence.end;
         }
         let symptom = format!("round trips are slow, and a link has fallen silent {silences}");
-        causes.push(Cause::of_links(
+        faults.causes.push(Cause::of_links(
             CauseKind::UnreliableLinks,
             Vec::from_iter(links),
             period,
             symptom,
         ));
     }
-    causes
+    faults
 }
 
 /// Returns the periods of repeated slow round trips, with the affected links.
@@ -155,6 +164,7 @@ fn alive(evidence: &Evidence, position: usize, causes: &[Cause]) -> Periods {
 fn add_to_same_fault(causes: &mut Vec<Cause>, cause: Cause, evidence: &Evidence) {
     let same = causes.iter_mut().find(|known| {
         known.kind == cause.kind
+            && overlap(&(known.from..known.to), &(cause.from..cause.to))
             && known.from.abs_diff(cause.from) <= SAME_FAULT_US
             && known.to.abs_diff(cause.to) <= SAME_FAULT_US
             && (known.to >= evidence.end) == (cause.to >= evidence.end)
@@ -194,7 +204,7 @@ impl<'a> Link<'a> {
 
         let mut causes: Vec<Cause> = Vec::new();
         for period in self.silent.intersection(&self.alive).iter() {
-            if length_us(&period) < election_us {
+            if length_us(&period) < self.evidence.silence_min_us() {
                 continue;
             }
 
@@ -214,7 +224,7 @@ impl<'a> Link<'a> {
                     symptom,
                 ));
             } else if self.is_far_from_absences(&period) {
-                let symptom = "no messages arrived for more than an election timeout".to_string();
+                let symptom = "no messages arrived in that time".to_string();
                 causes.push(Cause::of_links(CauseKind::Silence, vec![self.ends], period, symptom));
             }
         }

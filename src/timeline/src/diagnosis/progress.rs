@@ -1,21 +1,26 @@
 //! Detects periods of failing client writes.
 //!
-//! Such a period is always an outage, and is also reported as a fault if no other rule explains it.
-//! For example, a network that drops only large packets delivers heartbeats but no entries.
+//! Such a period is an outage if nearly all writes in the cluster failed, and otherwise degraded
+//! service. It is also reported as a fault if no other rule explains it. For example, a network
+//! that drops only large packets delivers heartbeats but no entries.
 
 use super::cause::{Cause, CauseKind};
 use super::evidence::Evidence;
-use crate::periods::{Period, Periods, SECOND, overlap};
-use crate::record::FailedWrites;
+use super::quorum::Quorums;
+use crate::periods::{Period, Periods, SECOND, length_us, overlap};
+use crate::record::{CommitStall, FailedWrites};
 use crate::recording::{Incarnation, WallMicros};
 use crate::timeline::pluralize;
-use detcd_env::flight::line::LineKind;
+use detcd_env::flight::line::{LineKind, Summary};
 
 /// By default, a write times out within this time after its start.
 const WRITE_US: u64 = 10 * SECOND;
 /// The maximum gap between two failures of one burst if the member applies no entries in between.
 /// It is long enough to cover clients that write infrequently.
 const STALLED_GAP_US: u64 = 30 * SECOND;
+/// The share of writes that must fail for an outage. Writes are counted when they are proposed, and
+/// failures only when they time out, so the counts of a period never match exactly.
+const OUTAGE_FAILED_PERCENT: u64 = 90;
 
 /// A series of closely spaced write failures in one process.
 struct Burst {
@@ -30,6 +35,7 @@ struct Burst {
 struct Sample {
     at: WallMicros,
     applied: u64,
+    proposals: u64,
     failed_writes: u64,
 }
 
@@ -50,22 +56,59 @@ pub(super) fn causes(evidence: &Evidence, known: &[Cause]) -> Vec<Cause> {
     causes
 }
 
-/// Returns the periods when writes failed.
-pub(super) fn failed_writes(evidence: &Evidence) -> Vec<FailedWrites> {
+/// Returns the periods when writes failed. `lost_quorums` is the result of `quorums`.
+pub(super) fn failed_writes(
+    evidence: &Evidence,
+    quorums: &Quorums,
+    lost_quorums: &[CommitStall],
+) -> Vec<FailedWrites> {
+    let incarnations = evidence.members.iter().flat_map(|member| member.incarnations());
+    let processes: Vec<Vec<Sample>> = incarnations.map(samples).collect();
+    let lost = Periods::of(lost_quorums.iter().map(|stall| stall.period.clone()));
+
     let mut failed = Vec::new();
     for member in 0..evidence.members.len() {
-        for Burst { period, .. } in bursts(evidence, member) {
-            failed.push(FailedWrites { period, member });
+        let blocked = quorums.blocked(member);
+        for burst in bursts(evidence, member) {
+            let has_all_failed = has_all_failed(&processes, &burst.period);
+            let outage = if has_all_failed { burst.outage(&blocked, &lost) } else { None };
+            failed.push(FailedWrites { period: burst.period, member, outage });
         }
     }
     failed
 }
 
-/// Returns the members with recent write failures and no sign of recovery.
-pub(super) fn failing_members(evidence: &Evidence, causes: &[Cause]) -> Vec<usize> {
+/// Whether nearly all writes that `processes` saw in `period` failed.
+fn has_all_failed(processes: &[Vec<Sample>], period: &Period) -> bool {
+    let mut failed = 0;
+    let mut proposed = 0;
+    let mut applied = 0;
+    for samples in processes {
+        let later = &samples[samples.partition_point(|sample| sample.at <= period.start)..];
+        let within = &later[..later.partition_point(|sample| sample.at <= period.end)];
+        failed += within.iter().map(|sample| sample.failed_writes).sum::<u64>();
+        proposed += within.iter().map(|sample| sample.proposals).sum::<u64>();
+
+        // The applied index also counts the writes of members whose recordings are missing. It is
+        // 0 until a process has loaded its state.
+        if let Some(first) = within.iter().find(|sample| sample.applied > 0) {
+            applied = applied.max(within[within.len() - 1].applied.saturating_sub(first.applied));
+        }
+    }
+    failed.saturating_mul(100) >= proposed.max(applied).saturating_mul(OUTAGE_FAILED_PERCENT)
+}
+
+/// Returns the members on which writes are failing as part of an outage, with no sign of recovery.
+pub(super) fn failing_members(
+    evidence: &Evidence,
+    causes: &[Cause],
+    failed_writes: &[FailedWrites],
+) -> Vec<usize> {
     let mut members = Vec::new();
     for member in 0..evidence.members.len() {
-        if let Some(last) = bursts(evidence, member).last()
+        let failed = failed_writes.iter().rfind(|failed| failed.member == member);
+        if failed.is_some_and(|failed| failed.outage.as_ref() == Some(&failed.period))
+            && let Some(last) = bursts(evidence, member).last()
             && last.extend_if_ongoing(evidence, member, causes).end >= evidence.end
         {
             members.push(member);
@@ -75,10 +118,28 @@ pub(super) fn failing_members(evidence: &Evidence, causes: &[Cause]) -> Vec<usiz
 }
 
 impl Burst {
+    /// Returns the part of this burst in which the other members could not have served its clients
+    /// either. `blocked` holds the faults of its member, and `lost` the periods without a quorum.
+    fn outage(&self, blocked: &Periods, lost: &Periods) -> Option<Period> {
+        if !blocked.overlaps(&self.since_called()) {
+            return Some(self.period.clone());
+        }
+
+        // A quorum that returns only briefly is of no use if no write succeeds.
+        let without_quorum = Periods::one(&self.period).intersection(lost);
+        let span = without_quorum.span()?;
+        if 2 * without_quorum.total_us() >= length_us(&span) { Some(span) } else { None }
+    }
+
+    /// The period in which the failed writes may have been pending.
+    fn since_called(&self) -> Period {
+        self.period.start.saturating_sub(WRITE_US)..self.period.end
+    }
+
     /// Whether `faults` last about as long as this burst. A brief fault cannot explain writes that
     /// fail long before or after it.
     fn is_explained_by(&self, faults: &[Cause]) -> bool {
-        let since_called = self.period.start.saturating_sub(WRITE_US)..self.period.end;
+        let since_called = self.since_called();
         let concurrent = faults.iter().filter(|one| overlap(&(one.from..one.to), &since_called));
         let widened = concurrent.map(|one| one.from.saturating_sub(WRITE_US)..one.to + WRITE_US);
         Periods::of(widened).covers(&self.period)
@@ -138,8 +199,8 @@ fn samples(incarnation: &Incarnation) -> Vec<Sample> {
     let mut samples = Vec::new();
     for line in &incarnation.lines {
         if let LineKind::Summary(summary) = &line.kind {
-            let failed_writes = summary.failed_writes;
-            samples.push(Sample { at: line.at, applied: summary.applied, failed_writes });
+            let Summary { applied, proposals, failed_writes, .. } = *summary;
+            samples.push(Sample { at: line.at, applied, proposals, failed_writes });
         }
     }
     samples

@@ -5,7 +5,7 @@ use super::disk;
 use super::evidence::Evidence;
 use super::members::MemberList;
 use crate::periods::{Period, Periods, SECOND};
-use crate::record::{CommitStall, StallReason};
+use crate::record::{CommitStall, Isolation, StallReason};
 use crate::recording::{Observations, WallMicros};
 use detcd_env::flight::line::LineKind;
 
@@ -18,6 +18,7 @@ pub(super) struct Quorums<'a> {
     member_list: &'a MemberList,
     /// Faults that exclude a member or link from replication, limited to the periods when they do.
     blockers: Vec<Cause>,
+    has_membership_change: bool,
 }
 
 impl<'a> Quorums<'a> {
@@ -25,13 +26,14 @@ impl<'a> Quorums<'a> {
         observations: &'a Observations,
         evidence: &'a Evidence,
         causes: &[Cause],
+        unreliable_parts: &[Cause],
     ) -> Quorums<'a> {
         let members = 0..evidence.members.len();
         let stuck: Vec<Periods> =
             members.map(|member| disk::wal_stalls(evidence, member)).collect();
 
         let mut blockers = Vec::new();
-        for cause in causes {
+        for cause in causes.iter().chain(unreliable_parts) {
             if matches!(cause.kind, CauseKind::DiskStalled | CauseKind::DiskSlow { .. }) {
                 let fault = Periods::one(&(cause.from..cause.to));
                 for part in fault.intersection(&stuck[cause.members[0]]).iter() {
@@ -39,26 +41,22 @@ impl<'a> Quorums<'a> {
                 }
             } else if cause.kind.is_absence()
                 || cause.kind.blocks_links()
-                || cause.kind == CauseKind::DiskFull
+                // No messages arrived during a silence, whatever its cause.
+                || matches!(cause.kind, CauseKind::Silence | CauseKind::DiskFull)
             {
                 blockers.push(cause.clone());
             }
         }
-        Quorums { observations, member_list: evidence.member_list, blockers }
+        let has_membership_change = observations.has_membership_change();
+        Quorums { observations, member_list: evidence.member_list, blockers, has_membership_change }
     }
 
     /// Returns the periods of quorum loss, in order.
     pub(super) fn lost(&self) -> Vec<CommitStall> {
-        let mut boundaries: Vec<_> =
-            self.blockers.iter().flat_map(|one| [one.from, one.to]).collect();
-        boundaries.sort_unstable();
-        boundaries.dedup();
-
-        // The set of active faults is constant between consecutive boundaries.
         let mut commit_stalls = Vec::new();
-        for pair in boundaries.windows(2) {
-            if let Some(reason) = self.just_before(pair[1]).reason(self.member_list) {
-                commit_stalls.push(CommitStall { period: pair[0]..pair[1], reason });
+        for (period, state) in self.states() {
+            if let Some(reason) = state.reason(self.member_list) {
+                commit_stalls.push(CommitStall { period, reason });
             }
         }
 
@@ -68,6 +66,40 @@ impl<'a> Quorums<'a> {
                 && self.is_still_committing(&last.period)
         });
         commit_stalls
+    }
+
+    /// Returns the periods when failed links separated a voter from a quorum that the others had.
+    pub(super) fn isolations(&self) -> Vec<Isolation> {
+        let mut isolations = Vec::new();
+        for (period, state) in self.states() {
+            if !state.is_majority(state.working_voters()) {
+                continue;
+            }
+
+            let isolated =
+                state.reach().into_iter().filter(|(_, count)| !state.is_majority(*count));
+            isolations
+                .extend(isolated.map(|(member, _)| Isolation { period: period.clone(), member }));
+        }
+        isolations
+    }
+
+    /// Returns the periods when a fault excluded `member` or one of its links from replication.
+    pub(super) fn blocked(&self, member: usize) -> Periods {
+        let own = self.blockers.iter().filter(|fault| fault.members.contains(&member));
+        Periods::of(own.map(|fault| fault.from..fault.to))
+    }
+
+    /// Divides the time into periods in which the set of active faults is constant.
+    fn states(&self) -> impl Iterator<Item = (Period, QuorumState<'_>)> {
+        let mut boundaries: Vec<_> =
+            self.blockers.iter().flat_map(|one| [one.from, one.to]).collect();
+        boundaries.sort_unstable();
+        boundaries.dedup();
+
+        (1..boundaries.len()).map(move |next| {
+            (boundaries[next - 1]..boundaries[next], self.just_before(boundaries[next]))
+        })
     }
 
     /// Whether `period` is ongoing, and the highest commit index of any member has just advanced.
@@ -95,7 +127,12 @@ impl<'a> Quorums<'a> {
     }
 
     fn just_before(&self, at: WallMicros) -> QuorumState<'_> {
-        let voters = self.member_list.voters_at(self.observations, at);
+        // A lookup scans the recordings, which is too slow for hours of flapping links.
+        let voters = if self.has_membership_change {
+            self.member_list.voters_at(self.observations, at)
+        } else {
+            self.member_list.voters.clone()
+        };
         let mut faults: Vec<&Cause> = self.blockers.iter().collect();
         faults.retain(|fault| fault.from < at && at <= fault.to);
         faults.retain(|fault| fault.members.iter().any(|member| voters.contains(member)));
@@ -112,6 +149,11 @@ struct QuorumState<'a> {
 
 impl QuorumState<'_> {
     fn working_voters(&self) -> usize {
+        self.reach().into_iter().map(|(_, count)| count).max().unwrap_or(0)
+    }
+
+    /// Returns each healthy voter with the number of voters that it could replicate to as leader.
+    fn reach(&self) -> Vec<(usize, usize)> {
         let link_failures: Vec<_> =
             self.faults.iter().flat_map(|fault| fault.links.clone()).collect();
         let mut healthy = self.voters.clone();
@@ -119,9 +161,9 @@ impl QuorumState<'_> {
 
         let reached = healthy.iter().map(|leader| {
             let disconnected = neighbors(&link_failures, *leader);
-            healthy.iter().filter(|voter| !disconnected.contains(voter)).count()
+            (*leader, healthy.iter().filter(|voter| !disconnected.contains(voter)).count())
         });
-        reached.max().unwrap_or(0)
+        reached.collect()
     }
 
     fn is_majority(&self, count: usize) -> bool {

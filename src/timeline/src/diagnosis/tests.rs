@@ -10,6 +10,8 @@ use detcd_env::flight::line::{
 use std::ops::RangeInclusive;
 use std::path::Path;
 
+mod outages;
+
 const SECOND: u64 = 1_000_000;
 const EPOCH: u64 = 1_700_000_000 * SECOND;
 
@@ -315,20 +317,6 @@ fn isolated_member_does_not_imply_a_cluster_outage() {
 
     let text = text_timeline(&observations);
     assert!(!text.contains("cluster has no leader") && !text.contains("no leader for"), "{text}");
-}
-
-#[test]
-fn failed_writes_are_an_outage_even_if_most_succeed() {
-    let m0 = Process::new(0, 0..=60).applies().fails_writes(11..=12).fails_writes(20..=30);
-    let m1 = Process::new(1, 0..=60).applies().fails_writes(15..=16);
-    let observations = observe(
-        [m0, m1].map(|process| process.during(0..=60, |summary, _| summary.proposals = 100)),
-    );
-
-    let outage = outages(&observations);
-    let expected = "outage of 20.00 s: some writes to m0, m1 timed out from 13:30 to 13:50;";
-    assert!(outage.starts_with(expected), "{outage}");
-    assert!(text_timeline(&observations).contains("failed writes: 13 at m0, 2 at m1\n"));
 }
 
 #[test]
