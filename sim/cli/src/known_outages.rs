@@ -46,7 +46,7 @@ pub(crate) fn check() -> Result<()> {
         let plan = Incident::read(name)?.plan;
         let record = run::run(&plan, true).record.with_context(|| format!("{name} panics"))?;
 
-        let RunStats { elections, outage, .. } = RunStats::of(&plan, &record);
+        let RunStats { elections, outage, .. } = RunStats::of(&record);
         let leaderless = build_timeline(&record).longest_gap().map_or(0, |(from, to)| to - from);
         if elections != expected.elections
             || !expected.leaderless_secs.contains(&(leaderless / 1_000_000))

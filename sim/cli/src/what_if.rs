@@ -2,66 +2,36 @@
 //!
 //! Elections are partly random, so a single run says little about a setting.
 
+mod change;
+
+pub(crate) use change::{Change, take_timeout_ms};
+
 use crate::incident::{self, FAILURES, Incident};
 use crate::threads::WorkQueue;
 use crate::{run, threads};
 use anyhow::{Context, Result, bail};
+use change::{Setting, Value};
+use detcd_env::escape::printable;
 use detcd_timeline::record::{CallOutcome, Record};
 use detcd_timeline::{Micros, build_timeline, format_duration};
-use sim_machine::time::MILLISECOND;
+use sim_check::expectation;
 use sim_plan::Plan;
 use sim_plan::clients::PROBE_MS;
 use sim_plan::fault::Fault;
-use sim_plan::options::{Mode, Options};
+use sim_plan::options::Mode;
 use sim_report::files;
-use std::ops::RangeInclusive;
 use std::path::Path;
-use std::str::FromStr;
 
 /// The number of seeds if `--set` comes without `--seeds`.
 pub(crate) const DEFAULT_SEEDS: u64 = 10;
-/// The longest election timeout that the server accepts.
-const ELECTION_MS_MAX: u64 = 50_000;
-/// The server's minimum election timeout, in heartbeat intervals.
-const HEARTBEATS_MIN: u64 = 5;
-const MEMBERS_MAX: u64 = 7;
-/// A run waits for its last requests, so a longer client timeout could exceed its time limit.
-const TIMEOUT_MS_MAX: u64 = 60_000;
 /// The widths of the table's first column, and of each figure.
 const LABEL_COLUMNS: usize = 20;
 const STAT_COLUMNS: usize = 9;
 
-/// A setting that an operator can change. Its name is that in a plan file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Setting {
-    ElectionMs,
-    HeartbeatMs,
-    Members,
-    TimeoutMs,
-}
-
-/// The value of one `--set`, such as `election_ms=2500`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Change {
-    setting: Setting,
-    value: u64,
-}
-
-/// Why a change can't be made.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum InvalidChange {
-    #[error("expected NAME=NUMBER; valid names: {}", Setting::ALL.map(Setting::name).join(", "))]
-    UnknownName,
-    #[error("{0} must be an integer without a unit")]
-    NoNumber(&'static str),
-    #[error("in this plan, {name} can be {} to {}", allowed.start(), allowed.end())]
-    OutOfRange { name: &'static str, allowed: RangeInclusive<u64> },
-}
-
 /// Statistics for one run, measured from its first fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RunStats {
-    /// The time in which writes failed or could not commit.
+    /// The total duration of the outages.
     pub(crate) outage: Micros,
     /// The number of new leaders, by an election or by a transfer.
     pub(crate) elections: u64,
@@ -69,60 +39,16 @@ pub(crate) struct RunStats {
     failed_calls: u64,
 }
 
-impl Setting {
-    const ALL: [Setting; 4] =
-        [Setting::ElectionMs, Setting::HeartbeatMs, Setting::Members, Setting::TimeoutMs];
-
-    fn name(self) -> &'static str {
-        match self {
-            Setting::ElectionMs => "election_ms",
-            Setting::HeartbeatMs => "heartbeat_ms",
-            Setting::Members => "members",
-            Setting::TimeoutMs => "timeout_ms",
-        }
-    }
-
-    fn value_in(self, Plan { options, workload, .. }: &Plan) -> u64 {
-        match self {
-            Setting::ElectionMs => options.election_ms,
-            Setting::HeartbeatMs => options.heartbeat_ms,
-            Setting::Members => options.members as u64,
-            Setting::TimeoutMs => workload.timeout_ms,
-        }
-    }
-}
-
-impl FromStr for Change {
-    type Err = InvalidChange;
-
-    fn from_str(text: &str) -> Result<Change, InvalidChange> {
-        let (name, value) = text.split_once('=').ok_or(InvalidChange::UnknownName)?;
-        let setting = Setting::ALL.into_iter().find(|setting| setting.name() == name.trim());
-        let setting = setting.ok_or(InvalidChange::UnknownName)?;
-        let value = value.trim().parse().map_err(|_| InvalidChange::NoNumber(setting.name()))?;
-        if setting == Setting::TimeoutMs {
-            check_range(setting, value, 1..=TIMEOUT_MS_MAX)?;
-        }
-        Ok(Change { setting, value })
-    }
-}
-
-/// Removes the client timeout from `changes`, and returns it.
-pub(crate) fn take_timeout_ms(changes: &mut Vec<Change>) -> Option<u64> {
-    let timeouts = changes.extract_if(.., |change| change.setting == Setting::TimeoutMs);
-    timeouts.last().map(|change| change.value)
-}
-
 impl RunStats {
-    /// The figures of a run of `plan`.
-    pub(crate) fn of(plan: &Plan, record: &Record) -> RunStats {
-        let begin = first_fault_ms(plan).unwrap_or(0) * MILLISECOND;
+    pub(crate) fn of(record: &Record) -> RunStats {
         let timeline = build_timeline(record);
-        let mut stats = RunStats { outage: timeline.outage_time(), ..RunStats::default() };
+        let mut stats = RunStats {
+            outage: timeline.outage_time(),
+            elections: expectation::elections(record, &timeline),
+            ..RunStats::default()
+        };
 
-        let led = timeline.leaderships.iter().filter(|period| period.member.is_some());
-        stats.elections = led.filter(|period| period.from * 1_000 >= begin).count() as u64;
-
+        let begin = expectation::first_fault(record);
         for call in record.calls.iter().filter(|call| call.returned_at >= begin) {
             match call.outcome {
                 // A rejection such as "lease not found" is a correct response.
@@ -135,49 +61,64 @@ impl RunStats {
     }
 }
 
-/// Runs the incident with `seeds` seeds, with and without the changes, and returns the table.
+/// Runs the incident with `seeds` seeds, and returns a table for each combination of the values in
+/// `changes`, which compares it with the original.
 ///
 /// # Errors
 /// If a change does not suit the plan, the plan lists no fault, or a run violates a guarantee.
 pub(crate) fn compare(incident: &Incident, changes: &[Change], seeds: u64) -> Result<String> {
     let mut original = only_faults(&incident.plan);
-    if !original.lists_faults() || first_fault_ms(&original).is_none() {
+    let is_transfer = |fault: &Fault| matches!(fault, Fault::TransferLeader { .. });
+    if !original.lists_faults() || original.actions.iter().all(|one| is_transfer(&one.fault)) {
         bail!("{} lists no faults, so there is nothing to compare", incident.name);
     }
 
-    // A longer timeout slows the first and last elections. Extend both plans by the same margin so
+    // A longer timeout slows the first and last elections. Extend all plans by the same margin so
     // that they serve the same number of calls.
-    let options = changed_options(&original, changes)?;
-    let longer_by_ms = options.election_ms.saturating_sub(original.options.election_ms);
+    let variants = change::variants(changes)?;
+    let mut longer_by_ms = 0;
+    for values in &variants {
+        let election_ms = change::apply(&original, values)?.options.election_ms;
+        longer_by_ms = longer_by_ms.max(election_ms.saturating_sub(original.options.election_ms));
+    }
     add_margins(&mut original, 2 * longer_by_ms);
 
-    let mut text = format!("# {}\nseeds: {seeds}\n", detcd_env::escape::printable(&incident.name));
-    for Change { setting, value } in changes {
-        let before = setting.value_in(&original);
-        text += &format!("{}: {value} instead of {before}\n", setting.name());
+    let original_runs = run_seeds(&original, seeds)?;
+    let mut sections = Vec::new();
+    for values in &variants {
+        let modified = change::apply(&original, values)?;
+        let modified_runs = run_seeds(&modified, seeds)?;
+        let table = table(&[("original", &original_runs), ("modified", &modified_runs)]);
+        sections.push(format!("{}\n{table}", heading(&original, &modified, values)));
     }
-    if options.members > original.options.members {
+    if sections.is_empty() {
+        sections.push(format!("\n{}", table(&[("original", &original_runs)])));
+    }
+    Ok(format!("# {}\nseeds: {seeds}\n{}", printable(&incident.name), sections.join("\n")))
+}
+
+/// Lists the changed values, and the faults that they do not affect.
+fn heading(original: &Plan, modified: &Plan, values: &[Value]) -> String {
+    let mut text = String::new();
+    for value in values {
+        text += &format!("{}\n", printable(&value.describe(original)));
+    }
+    if modified.options.members > original.options.members {
         text += "Faults that target a specific member or link do not affect the added members.\n";
     }
-
-    let mut columns = vec![("original", run_seeds(&original, seeds)?)];
-    if !changes.is_empty() {
-        let mut modified = Plan { options, ..original };
-        if let Some(timeout_ms) = take_timeout_ms(&mut changes.to_vec()) {
-            modified.workload.timeout_ms = timeout_ms;
-        }
-        columns.push(("modified", run_seeds(&modified, seeds)?));
+    if modified.options.fsync_us != original.options.fsync_us {
+        text += "Faults that slow or stall a disk keep their latency.\n";
     }
-    Ok(format!("{text}\n{}", table(&columns)))
+    text
 }
 
 /// Checks a known prediction: five members survive the loss of two, but three do not.
 pub(crate) fn check_five_members() -> Result<()> {
     let three = only_faults(&Incident::read("no-leader-majority-down")?.plan);
-    let options = changed_options(&three, &[Change { setting: Setting::Members, value: 5 }])?;
+    let five = change::apply(&three, &[Value::Setting(Setting::Members, 5)])?;
 
     let of_three = measure(&three)?.outage;
-    let of_five = measure(&Plan { options, ..three })?.outage;
+    let of_five = measure(&five)?.outage;
     if 2 * of_five >= of_three {
         bail!(
             "five members are unavailable for {}, and three for {}",
@@ -227,55 +168,6 @@ fn only_faults(plan: &Plan) -> Plan {
     }
 }
 
-/// The start time of the first fault. An earlier leadership transfer does not count, since it only
-/// selects the initial leader.
-fn first_fault_ms(plan: &Plan) -> Option<u64> {
-    let actions = plan.actions.iter();
-    let faults = actions.filter(|action| !matches!(action.fault, Fault::TransferLeader { .. }));
-    faults.map(|action| action.at_ms).min()
-}
-
-/// The plan's options with the changes, if the server and the simulator can run them.
-fn changed_options(plan: &Plan, changes: &[Change]) -> Result<Options, InvalidChange> {
-    // Faults refer to members by index, so none may be removed, and added ones need unused indexes.
-    let members = plan.options.members as u64;
-    let members_max = if plan.changes_members() { members } else { MEMBERS_MAX.max(members) };
-
-    let mut options = plan.options.clone();
-    for &Change { setting, value } in changes {
-        match setting {
-            Setting::ElectionMs => options.election_ms = value,
-            Setting::HeartbeatMs => options.heartbeat_ms = value,
-            Setting::Members => {
-                check_range(setting, value, members..=members_max)?;
-                options.set_members(value as usize);
-            }
-            Setting::TimeoutMs => {} // Part of the workload.
-        }
-    }
-
-    // The two timeouts limit each other, so they are checked once both are known.
-    let Options { heartbeat_ms, election_ms, .. } = options;
-    if changes.iter().any(|change| change.setting == Setting::ElectionMs) {
-        check_range(Setting::HeartbeatMs, heartbeat_ms, 1..=ELECTION_MS_MAX / HEARTBEATS_MIN)?;
-        let allowed = HEARTBEATS_MIN * heartbeat_ms..=ELECTION_MS_MAX;
-        check_range(Setting::ElectionMs, election_ms, allowed)?;
-    }
-    check_range(Setting::HeartbeatMs, heartbeat_ms, 1..=election_ms / HEARTBEATS_MIN)?;
-    Ok(options)
-}
-
-fn check_range(
-    setting: Setting,
-    value: u64,
-    allowed: RangeInclusive<u64>,
-) -> Result<(), InvalidChange> {
-    if !allowed.contains(&value) {
-        return Err(InvalidChange::OutOfRange { name: setting.name(), allowed });
-    }
-    Ok(())
-}
-
 /// Adds fault-free time before and after the faults, preserving the request rate.
 fn add_margins(plan: &mut Plan, margin_ms: u64) {
     let duration_ms = plan.duration_ms + 2 * margin_ms;
@@ -315,11 +207,11 @@ fn measure(plan: &Plan) -> Result<RunStats> {
     }
 
     let record = outcome.record.context("the run produced no record")?;
-    Ok(RunStats::of(plan, &record))
+    Ok(RunStats::of(&record))
 }
 
 /// Tabulates the minimum, median and maximum of each statistic for each group of runs.
-fn table(columns: &[(&str, Vec<RunStats>)]) -> String {
+fn table(columns: &[(&str, &[RunStats])]) -> String {
     let mut titles = Vec::new();
     let mut headings = Vec::new();
     for (title, _) in columns {
@@ -342,7 +234,7 @@ fn table(columns: &[(&str, Vec<RunStats>)]) -> String {
 /// Formats one statistic, using the upper median for an even number of runs.
 fn row(
     label: &str,
-    columns: &[(&str, Vec<RunStats>)],
+    columns: &[(&str, &[RunStats])],
     figure: fn(&RunStats) -> u64,
     format: fn(u64) -> String,
 ) -> String {
@@ -376,37 +268,6 @@ mod tests {
         Incident::read("no-leader-partition").unwrap().plan
     }
 
-    fn change(texts: &[&str]) -> Result<Options, InvalidChange> {
-        let changes = texts.iter().map(|text| text.parse()).collect::<Result<Vec<_>, _>>()?;
-        changed_options(&plan(), &changes)
-    }
-
-    #[test]
-    fn setting_changes_apply_in_any_order() {
-        let options = change(&["heartbeat_ms=500", "election_ms = 2500", "members=5"]).unwrap();
-
-        assert_eq!((options.heartbeat_ms, options.election_ms), (500, 2_500));
-        assert_eq!((options.members, options.clock_rates.len()), (5, 5));
-    }
-
-    #[test]
-    fn invalid_change_errors_list_valid_choices() {
-        for (text, expected) in [
-            (
-                "timeout=1",
-                "expected NAME=NUMBER; valid names: election_ms, heartbeat_ms, members, timeout_ms",
-            ),
-            ("timeout_ms=0", "in this plan, timeout_ms can be 1 to 60000"),
-            ("election_ms=2s", "election_ms must be an integer without a unit"),
-            ("election_ms=499", "in this plan, election_ms can be 500 to 50000"),
-            ("election_ms=50001", "in this plan, election_ms can be 500 to 50000"),
-            ("heartbeat_ms=0", "in this plan, heartbeat_ms can be 1 to 200"),
-            ("members=1", "in this plan, members can be 3 to 7"),
-        ] {
-            assert_eq!(change(&[text]).unwrap_err().to_string(), expected);
-        }
-    }
-
     #[test]
     fn margins_preserve_fault_spacing_and_request_rate() {
         let mut plan = plan();
@@ -422,9 +283,9 @@ mod tests {
     #[test]
     fn table_shows_min_median_and_max() {
         let run = |outage, elections| RunStats { outage, elections, ..RunStats::default() };
-        let before = vec![run(28_000_000, 2), run(3_000_000, 9), run(7_500_000, 4)];
+        let before = [run(28_000_000, 2), run(3_000_000, 9), run(7_500_000, 4)];
 
-        let text = table(&[("original", before), ("modified", vec![run(0, 0)])]);
+        let text = table(&[("original", &before), ("modified", &[run(0, 0)])]);
 
         let expected = [
             "                                       original                       modified",

@@ -22,9 +22,10 @@ pub(super) struct ReplayArgs {
     /// Run this many seeds and print statistics instead of events (default with --set: 10)
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     seeds: Option<u64>,
-    /// Compare against a different election_ms, heartbeat_ms, members or timeout_ms
-    /// (repeatable). For recordings, timeout_ms instead states the real clients' timeout
-    #[arg(long = "set", value_name = "NAME=NUMBER")]
+    /// Compare against a different election_ms, fsync_us, heartbeat_ms, members, timeout_ms or
+    /// server flag (repeatable), or against each value of a list such as election_ms=2000,3000. For
+    /// recordings, a single timeout_ms instead states the real clients' timeout
+    #[arg(long = "set", value_name = "NAME=VALUES")]
     changes: Vec<Change>,
     #[command(flatten)]
     trace: TraceOptions,
