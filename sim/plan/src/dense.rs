@@ -20,8 +20,8 @@ const ELECTION_MS: u64 = 150;
 const LAGGING_PER_MILLE: u64 = 80;
 
 impl Plan {
-    /// Generates a dense plan.
-    pub fn dense(seed: u64, size: Size) -> Plan {
+    /// Generates a dense plan. `members` overrides the cluster size, and must be at least 3.
+    pub fn dense(seed: u64, size: Size, members: Option<usize>) -> Plan {
         let mut rng = SimRng::new(seed, "dense");
         let focus = Focus::generate(seed);
         let mut plan = Plan::without_faults(seed, Mode::Safety, Size::Small);
@@ -29,6 +29,7 @@ impl Plan {
 
         let options = &mut plan.options;
         options.set_members(if rng.chance(100) { 5 } else { 3 });
+        options.choose_members(members);
         options.heartbeat_ms = HEARTBEAT_MS;
         options.election_ms = ELECTION_MS;
         options.latency_us.1 = options.latency_us.1.min(3_000);
@@ -219,7 +220,7 @@ mod tests {
     #[test]
     fn a_dense_plan_has_many_faults_of_few_classes() {
         for seed in 0..300 {
-            let plan = Plan::dense(seed, Size::Small);
+            let plan = Plan::dense(seed, Size::Small, None);
             let timed: Vec<_> = plan.actions.iter().filter(|it| it.after.is_none()).collect();
             let classes: BTreeSet<_> = timed.iter().map(|action| action.fault.class()).collect();
 
@@ -234,7 +235,7 @@ mod tests {
     #[test]
     fn a_dense_plan_corrupts_nothing_while_members_change() {
         for seed in 0..2_000 {
-            let plan = Plan::dense(seed, Size::Small);
+            let plan = Plan::dense(seed, Size::Small, None);
             let corrupts = plan.has_fault(|fault| fault.kind() == FaultKind::Corruption);
 
             assert!(!(corrupts && plan.changes_members()), "{plan:?}");

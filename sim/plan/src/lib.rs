@@ -6,6 +6,7 @@
 // This crate is internal to the simulator and tests, so obvious items need no docs.
 #![allow(missing_docs)]
 
+mod aimed;
 pub mod availability;
 mod bounds;
 pub mod clients;

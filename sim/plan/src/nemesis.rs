@@ -3,11 +3,13 @@
 //! No plan destroys more than the protocol promises to survive. A power failure loses only data
 //! that was never reported as durable, so it may hit all members simultaneously. Bit rot and
 //! misdirected writes destroy durable data. They hit at most a minority of the members, always the
-//! same ones in one run, and never a cluster of one member.
+//! same ones in one run, and never a cluster of fewer than three members.
 
+mod chosen;
 mod context;
 mod partitions;
 
+pub use chosen::{FaultChoice, InvalidFaultName};
 pub use context::PlanContext;
 
 use crate::fault::trigger::{Trigger, TriggerEvent};
@@ -174,8 +176,8 @@ const COMMON: [&str; 8] = [
     "clock-jump",
 ];
 
-/// Classes excluded from single-member clusters.
-const NEED_SEVERAL_MEMBERS: [&str; 22] = [
+/// Classes excluded from single-member clusters, besides corruption.
+const NEED_SEVERAL_MEMBERS: [&str; 12] = [
     "slow-links",
     "flip-in-transit",
     "isolate",
@@ -187,18 +189,35 @@ const NEED_SEVERAL_MEMBERS: [&str; 22] = [
     "stall-snapshot-transfer",
     "cut-links",
     "transfer-leader",
-    "corrupt-wal",
-    "bit-rot",
-    "read-error",
-    "corrupt-data-file",
-    "corrupt-stored-value",
-    "corrupt-incoming-snapshot",
-    "corrupt-outgoing-snapshot",
-    "corrupt-checkpoints",
-    "corrupt-after-wal-release",
-    "misdirected-write",
     "address-reuse",
 ];
+
+/// The classes of the `safety` and `liveness` modes that may be combined freely.
+fn general_classes() -> impl Iterator<Item = &'static Class> {
+    NETWORK
+        .iter()
+        .chain(&CRASHES)
+        .chain(&PROCESSES)
+        .chain(&DAEMON)
+        .chain(&ADDRESSES)
+        .chain(&DISKS)
+        .chain(&CLOCKS)
+        .chain(&OPERATIONS)
+        .chain(&CLIENTS)
+        .chain(&DISK_CORRUPTION)
+        .chain(&ROLLBACK)
+}
+
+/// The smallest cluster in which a class is generated. Corruption needs a minority to hit.
+fn members_min(class: &Class) -> usize {
+    if DISK_CORRUPTION.iter().chain(&MEMORY_CORRUPTION).any(|other| other.name == class.name) {
+        3
+    } else if NEED_SEVERAL_MEMBERS.contains(&class.name) {
+        2
+    } else {
+        1
+    }
+}
 
 /// Generates a plan's actions in chronological order.
 pub fn generate(context: &PlanContext) -> Vec<Action> {
@@ -206,27 +225,13 @@ pub fn generate(context: &PlanContext) -> Vec<Action> {
         Mode::CrashAndCorrupt => {
             CRASHES.iter().chain(&DAEMON).chain(&DISK_CORRUPTION).chain(&ROLLBACK).collect()
         }
-        Mode::Safety | Mode::Liveness => NETWORK
-            .iter()
-            .chain(&CRASHES)
-            .chain(&PROCESSES)
-            .chain(&DAEMON)
-            .chain(&ADDRESSES)
-            .chain(&DISKS)
-            .chain(&CLOCKS)
-            .chain(&OPERATIONS)
-            .chain(&CLIENTS)
-            .chain(&DISK_CORRUPTION)
-            .chain(&ROLLBACK)
-            .collect(),
+        Mode::Safety | Mode::Liveness => general_classes().collect(),
         Mode::Availability => unreachable!("its faults follow from a persistent degradation"),
     };
 
     let mut actions = Vec::new();
     for class in classes {
-        if context.options.members > 1 || !NEED_SEVERAL_MEMBERS.contains(&class.name) {
-            generate_class(context, class, &mut actions);
-        }
+        generate_class(context, class, &mut actions);
     }
     if context.options.old_members > 0 {
         actions.push(generate_upgrade(context));
@@ -298,9 +303,12 @@ fn class_named(name: &str) -> &'static Class {
 /// Generates a rolling upgrade that begins in the first half of the run.
 fn generate_upgrade(context: &PlanContext) -> Action {
     let mut rng = SimRng::new(context.seed, "nemesis/upgrade");
-    let fault =
-        Fault::Upgrade { gap_ms: duration_ms(&mut rng, context) / 2, rolls_back: rng.chance(400) };
+    let fault = upgrade(&mut rng, context);
     Action::at(rng.below(context.duration_ms / 2), fault)
+}
+
+fn upgrade(rng: &mut SimRng, context: &PlanContext) -> Fault {
+    Fault::Upgrade { gap_ms: duration_ms(rng, context) / 2, rolls_back: rng.chance(400) }
 }
 
 /// Adds power cuts if hardly any fault was generated, because such a run would find little. A plan
@@ -322,10 +330,8 @@ fn fill_with_power_cuts(context: &PlanContext, actions: &mut Vec<Action>) {
 /// the healthy members left, the corrupt ones could hold the last copies.
 fn generate_corruption_or_membership(context: &PlanContext, actions: &mut Vec<Action>) {
     let count_before = actions.len();
-    if context.options.members > 1 {
-        for class in &MEMORY_CORRUPTION {
-            generate_class(context, class, actions);
-        }
+    for class in &MEMORY_CORRUPTION {
+        generate_class(context, class, actions);
     }
     let corrupts_memory = actions.len() > count_before;
     if corrupts_memory {
@@ -448,13 +454,17 @@ fn share_per_mille(context: &PlanContext, class: &Class) -> u64 {
 /// Decides whether this plan has faults of `class` (swarm testing), and if so, adds some.
 fn generate_class(context: &PlanContext, class: &Class, actions: &mut Vec<Action>) {
     let mut rng = SimRng::new(context.seed, &format!("nemesis/{}", class.rng_label()));
-    if !rng.chance(share_per_mille(context, class)) {
-        return;
+    if context.options.members >= members_min(class) && rng.chance(share_per_mille(context, class))
+    {
+        add_faults(&mut rng, context, class, actions);
     }
+}
 
+/// Adds one or more faults of `class`.
+fn add_faults(rng: &mut SimRng, context: &PlanContext, class: &Class, actions: &mut Vec<Action>) {
     let count_max = (class.per_ten_seconds * context.duration_ms).div_ceil(10_000).max(1);
     for _ in 0..rng.between(1, count_max) {
-        actions.push(at_random_time(&mut rng, context, class.generate));
+        actions.push(at_random_time(rng, context, class.generate));
     }
 }
 

@@ -55,6 +55,15 @@ impl Mode {
         }
     }
 
+    /// The smallest cluster for which this mode can generate a plan.
+    pub fn members_min(self) -> usize {
+        match self {
+            Mode::Safety | Mode::CrashAndCorrupt => 1,
+            Mode::Availability => 2,
+            Mode::Liveness => 3,
+        }
+    }
+
     /// Picks the mode of a seed, if the caller did not choose one.
     pub fn generate(seed: u64, size: Size) -> Mode {
         // The weights are in the order of `Mode::ALL`.
@@ -405,6 +414,16 @@ impl Options {
         self.clock_rates.resize(members, 1000);
         if let Some(&quota) = self.quotas.first() {
             self.quotas.resize(members, quota);
+        }
+    }
+
+    /// Replaces the generated cluster size with the user's choice, if there is one.
+    pub(crate) fn choose_members(&mut self, members: Option<usize>) {
+        let Some(members) = members else { return };
+        let begins_old = self.old_members > 0;
+        self.set_members(members);
+        if begins_old {
+            self.old_members = members;
         }
     }
 

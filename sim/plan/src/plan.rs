@@ -242,11 +242,18 @@ impl Plan {
     /// a random mode if none is given.
     pub fn generate_sized(seed: u64, mode: Option<Mode>, size: Size) -> Plan {
         let mode = mode.unwrap_or_else(|| Mode::generate(seed, size));
+        Plan::ordinary(seed, mode, size, None)
+    }
+
+    /// Generates a plan of one mode. `members` overrides the cluster size, and must be at least
+    /// [`Mode::members_min`].
+    pub fn ordinary(seed: u64, mode: Mode, size: Size, members: Option<usize>) -> Plan {
         if mode == Mode::Availability {
-            return Plan::availability(seed);
+            return Plan::availability(seed, members);
         }
 
         let mut plan = Plan::without_faults(seed, mode, size);
+        plan.options.choose_members(members);
         plan.apply_random_profile();
 
         plan.generate_actions(size);
@@ -291,7 +298,7 @@ impl Plan {
 
     /// Overrides some of the independently generated options with a set that belongs together: the
     /// harshest one, or kubeadm's.
-    fn apply_random_profile(&mut self) {
+    pub(crate) fn apply_random_profile(&mut self) {
         match SimRng::new(self.seed, "options/profile").weighted(&[72, 14, 14]) {
             0 => {}
             1 => {
@@ -759,7 +766,7 @@ mod tests {
     #[test]
     fn condition_with_uncheckable_requirements_is_rejected() {
         fn is_rejected(edit: impl FnOnce(&mut Plan)) -> bool {
-            let mut plan = Plan::availability(7);
+            let mut plan = Plan::availability(7, None);
             edit(&mut plan);
             matches!(Plan::from_toml(&plan.to_toml()), Err(InvalidPlan::InvalidCondition(_)))
         }
@@ -874,7 +881,7 @@ mod tests {
     #[test]
     fn nine_seeds_in_ten_and_plan_files_use_the_transport_of_production() {
         // Other kinds of plans use it at least as often as dense ones.
-        let plans = (0..500).map(|seed| Plan::dense(seed, Size::Small));
+        let plans = (0..500).map(|seed| Plan::dense(seed, Size::Small, None));
         let over_tcp = plans.filter(|plan| plan.options.uses_tcp()).count();
 
         assert!((450..495).contains(&over_tcp), "{over_tcp}");

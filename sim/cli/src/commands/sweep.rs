@@ -2,7 +2,7 @@
 
 use super::plan_args::PlanArgs;
 use crate::sweep::{
-    DeferredSignals, JUNIT_FILE, Modes, Plans, Report, Shard, Sweep, describe, read_reports,
+    DeferredSignals, JUNIT_FILE, Plans, Report, Shard, Sweep, describe, read_reports,
 };
 use crate::{incident, run, summary};
 use anyhow::{Context, Result, bail};
@@ -175,7 +175,7 @@ pub(super) fn deep_search(time: Duration, first: Option<u64>, args: &SweepArgs) 
     let first = first.unwrap_or_else(fresh_seed);
     println!("searching with large plans for {}, from seed {first}", summary::duration(time));
 
-    let plans = Plans { modes: Modes::Any, size: Size::Large };
+    let plans = Plans { size: Size::Large, ..Plans::default() };
     let sweep = Sweep { time: Some(time), ..Sweep::new(first, None, args.jobs, plans) };
     run_sweep(&sweep, args).map(drop)
 }

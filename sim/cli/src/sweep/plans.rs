@@ -1,8 +1,9 @@
 //! Decides which kind of plan a seed generates.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use sim_machine::random::SimRng;
 use sim_plan::Plan;
+use sim_plan::nemesis::FaultChoice;
 use sim_plan::options::{Mode, Size};
 use std::str::FromStr;
 
@@ -21,6 +22,10 @@ const VARIED_DATA_SEED_MIN: u64 = 500;
 pub(crate) struct Plans {
     pub(crate) modes: Modes,
     pub(crate) size: Size,
+    /// The only faults to inject.
+    pub(crate) faults: Option<FaultChoice>,
+    /// The initial cluster size.
+    pub(crate) members: Option<usize>,
 }
 
 /// The value of `--mode`.
@@ -44,29 +49,46 @@ pub(crate) enum Modes {
 
 impl Plans {
     /// The runs of the store fuzzer.
-    pub(crate) const STORE: Plans = Plans { modes: Modes::Store, size: Size::Small };
+    pub(crate) const STORE: Plans =
+        Plans { modes: Modes::Store, size: Size::Small, faults: None, members: None };
 
-    /// Generates the plan for a seed. Without an explicit mode, a few seeds simulate majority data
-    /// loss or a StatefulSet, and two thirds of the rest get a dense plan.
+    /// Rejects the combinations for which no plan can be generated.
+    pub(crate) fn validated(self) -> Result<Plans> {
+        let mode = self.modes.name();
+        if self.faults.is_some() {
+            ensure!(
+                matches!(self.modes, Modes::Any | Modes::Only(Mode::Safety)),
+                "--faults cannot be used with `--mode {mode}`, which decides on its own faults"
+            );
+        }
+
+        let Some(members) = self.members else { return Ok(self) };
+        let Some(members_min) = self.modes.members_min() else {
+            bail!("--members cannot be used with `--mode {mode}`, which sets the cluster size");
+        };
+        ensure!(members >= members_min, "`--mode {mode}` needs at least {members_min} members");
+        if let Some((members_min, name)) = self.faults.map(FaultChoice::members_min) {
+            ensure!(
+                members >= members_min,
+                "`--faults {name}` needs at least {members_min} members"
+            );
+        }
+        Ok(self)
+    }
+
+    /// Generates the plan for a seed.
     pub(crate) fn generate(self, seed: u64) -> Plan {
-        let mut modes = self.modes;
-        if modes == Modes::Any
-            && SimRng::new(seed, "beyond-raft").chance(MAJORITY_DATA_LOSS_PER_MILLE)
-        {
-            modes = Modes::MajorityDataLoss;
-        }
-        if modes == Modes::Any && SimRng::new(seed, "has pods").chance(STATEFULSET_PER_MILLE) {
-            modes = Modes::StatefulSet;
-        }
-        if modes == Modes::Any && SimRng::new(seed, "is dense").chance(DENSE_PER_MILLE) {
-            modes = Modes::Dense;
+        let Plans { size, members, .. } = self;
+        if let Some(faults) = self.faults {
+            return Plan::aimed(seed, size, faults, members);
         }
 
+        let modes = self.modes_of(seed);
         let mut plan = match modes {
-            Modes::Dense => Plan::dense(seed, self.size),
+            Modes::Dense => Plan::dense(seed, size, members),
             Modes::Store => Plan::store(seed),
-            Modes::Any => Plan::generate_sized(seed, None, self.size),
-            Modes::Only(mode) => Plan::generate_sized(seed, Some(mode), self.size),
+            Modes::Any => unreachable!("the seed has selected a mode"),
+            Modes::Only(mode) => Plan::ordinary(seed, mode, size, members),
             Modes::MajorityDataLoss => Plan::majority_data_loss(seed),
             Modes::StatefulSet => Plan::statefulset(seed),
             Modes::Idle => Plan::idle(seed),
@@ -78,11 +100,44 @@ impl Plans {
         plan
     }
 
+    /// The mode of a seed. Without an explicit mode, a few seeds simulate majority data loss or a
+    /// StatefulSet, and two thirds of the rest get a dense plan, if the cluster size allows it.
+    fn modes_of(self, seed: u64) -> Modes {
+        if self.modes != Modes::Any {
+            return self.modes;
+        }
+
+        let candidates = [
+            (Modes::MajorityDataLoss, "beyond-raft", MAJORITY_DATA_LOSS_PER_MILLE),
+            (Modes::StatefulSet, "has pods", STATEFULSET_PER_MILLE),
+            (Modes::Dense, "is dense", DENSE_PER_MILLE),
+        ];
+        for (modes, label, per_mille) in candidates {
+            if self.fits(modes) && SimRng::new(seed, label).chance(per_mille) {
+                return modes;
+            }
+        }
+
+        let ordinary = Modes::Only(Mode::generate(seed, self.size));
+        if self.fits(ordinary) { ordinary } else { Modes::Only(Mode::Safety) }
+    }
+
+    /// Whether a mode can generate a cluster of the chosen size.
+    fn fits(self, modes: Modes) -> bool {
+        self.members.is_none_or(|members| modes.members_min().is_some_and(|min| members >= min))
+    }
+
     /// The arguments that must follow `--seed N` to regenerate the same plan, such as ` --large`.
     pub(crate) fn arguments(self) -> String {
         let mut arguments = String::new();
         if self.modes != Modes::Any {
             arguments += &format!(" --mode {}", self.modes.name());
+        }
+        if let Some(faults) = self.faults {
+            arguments += &format!(" --faults {faults}");
+        }
+        if let Some(members) = self.members {
+            arguments += &format!(" --members {members}");
         }
         if self.size == Size::Large {
             arguments += " --large";
@@ -92,6 +147,16 @@ impl Plans {
 }
 
 impl Modes {
+    /// The smallest cluster that can be chosen, or `None` if the mode sets the size itself.
+    fn members_min(self) -> Option<usize> {
+        match self {
+            Modes::Any => Some(1),
+            Modes::Only(mode) => Some(mode.members_min()),
+            Modes::Dense => Some(3),
+            Modes::Store | Modes::MajorityDataLoss | Modes::StatefulSet | Modes::Idle => None,
+        }
+    }
+
     fn name(self) -> &'static str {
         match self {
             Modes::Any => "any",

@@ -19,9 +19,10 @@ const CLIENTS: u64 = 4;
 
 impl Plan {
     /// Generates a persistent degradation, for a cluster with ordinary settings and a light load.
-    pub(crate) fn availability(seed: u64) -> Plan {
+    pub(crate) fn availability(seed: u64, members: Option<usize>) -> Plan {
         let mut rng = SimRng::new(seed, "availability");
         let mut plan = Plan::without_faults(seed, Mode::Availability, Size::Small);
+        plan.options.choose_members(members);
         plan.options = ordinary_options(&mut rng, &plan.options);
 
         // A condition with no availability requirements would test nothing.
@@ -266,7 +267,7 @@ mod tests {
             ("idle with a failed link", |it| it.idle_ms.is_some() && !it.cuts.is_empty()),
             ("flapping", |it| it.flap.is_some()),
         ];
-        let generated = (0..1_000).filter_map(|seed| Plan::availability(seed).condition);
+        let generated = (0..1_000).filter_map(|seed| Plan::availability(seed, None).condition);
         let conditions = Vec::from_iter(generated.filter(|condition| condition.disks.len() >= 3));
 
         for (name, holds) in situations {
