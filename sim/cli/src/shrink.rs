@@ -1,5 +1,5 @@
 //! Shrinks a failing plan by removing fault classes, individual faults, operations, clients,
-//! members and request kinds, as long as the same guarantee is still violated.
+//! members, settings and request kinds, as long as the same guarantee is still violated.
 
 use sim_check::guarantee::{Guarantee, Violation};
 use sim_machine::time::{MILLISECOND, Nanos};
@@ -8,6 +8,13 @@ use sim_plan::clients::Workload;
 use sim_plan::fault::{Fault, Target};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
+use toml::Table;
+
+/// The settings that other steps minimize. Their defaults would make the run larger again.
+const SIZES: [&str; 6] = ["members", "clients", "operations", "keys", "probe_ms", "weights"];
+
+/// The path to a setting in a plan file, such as `["options", "flags", "log-level"]`.
+type Setting = Vec<String>;
 
 /// The result of shrinking.
 #[derive(Clone, Debug)]
@@ -61,8 +68,8 @@ pub(crate) fn shrink(
         search.fewer_clients();
         search.fewer_members();
         search.fewer_special_clients();
-        search.simpler_options();
         search.simpler_requests();
+        search.drop_settings();
         // A simpler plan may fail earlier.
         search.drop_later_faults();
 
@@ -121,8 +128,9 @@ impl Search<'_> {
             return false;
         }
 
-        // With fewer members or less time, a persistent degradation may no longer make sense.
-        if plan.condition.is_some() && Plan::from_toml(&plan.to_toml()).is_err() {
+        // The result must be a valid plan file. With fewer members or less time, a fault may name
+        // a missing member, and a persistent degradation may no longer make sense.
+        if Plan::from_toml(&plan.to_toml()).is_err() {
             return false;
         }
 
@@ -256,20 +264,22 @@ impl Search<'_> {
         }
     }
 
-    /// Tries to reset options to their defaults, one at a time.
-    fn simpler_options(&mut self) {
-        self.attempt_change(|plan| plan.options.clock_rates = vec![1000; plan.options.members]);
-        self.attempt_change(|plan| plan.options.host_names = None);
-        self.attempt_change(|plan| plan.options.transport = Default::default());
-        self.attempt_change(|plan| plan.options.wire = Default::default());
-        self.attempt_change(|plan| {
-            // The diagnosis needs the flag that enables the flight recorder.
-            plan.workload.diagnose_at_ms = None;
-            plan.options.flags.clear();
+    /// Resets as many of the cluster's and the workload's settings to their defaults as possible.
+    fn drop_settings(&mut self) {
+        let file = to_table(&self.best);
+        let mut settings = changed_settings(&file, &to_table(&Plan::default()));
+        settings.retain(|setting| {
+            matches!(setting[0].as_str(), "options" | "workload")
+                && !SIZES.contains(&setting[1].as_str())
         });
-        self.attempt_change(|plan| plan.options.limits.clear());
-        self.attempt_change(|plan| plan.options.thresholds.lowered_per_mille = 0);
-        self.attempt_change(|plan| plan.options.thresholds.short_timeouts = false);
+
+        drop_chunks(settings.clone(), |kept| {
+            let mut file = file.clone();
+            for setting in settings.iter().filter(|setting| !kept.contains(setting)) {
+                remove_setting(&mut file, setting);
+            }
+            Plan::from_toml(&file.to_string()).is_ok_and(|plan| self.attempt(plan))
+        });
     }
 
     /// Tries a single key, and fewer kinds of requests.
@@ -279,6 +289,37 @@ impl Search<'_> {
         self.attempt_change(|plan| plan.workload.weights.delete = 0);
         self.attempt_change(|plan| plan.workload.weights.transaction = 0);
         self.attempt_change(|plan| plan.workload.weights.compact = 0);
+    }
+}
+
+fn to_table(plan: &Plan) -> Table {
+    Table::try_from(plan).expect("plan should serialize to TOML")
+}
+
+/// The settings in `table` that differ from `defaults`.
+fn changed_settings(table: &Table, defaults: &Table) -> Vec<Setting> {
+    let mut settings = Vec::new();
+    for (name, value) in table {
+        let default = defaults.get(name);
+        if let Some(inner) = value.as_table()
+            && let Some(defaults) = default.and_then(toml::Value::as_table)
+        {
+            for rest in changed_settings(inner, defaults) {
+                settings.push([vec![name.clone()], rest].concat());
+            }
+        } else if default != Some(value) {
+            settings.push(vec![name.clone()]);
+        }
+    }
+    settings
+}
+
+fn remove_setting(table: &mut Table, setting: &[String]) {
+    let (name, rest) = setting.split_first().expect("a path is not empty");
+    if rest.is_empty() {
+        table.remove(name);
+    } else {
+        remove_setting(table[name].as_table_mut().expect("the path leads through tables"), rest);
     }
 }
 
@@ -386,6 +427,35 @@ mod tests {
         assert!(shrunk.plan.workload.operations <= 100, "{}", shrunk.plan.workload.operations);
         assert_eq!(shrunk.plan.workload.clients, 1);
         assert_eq!(shrunk.plan.options.members, 1);
+    }
+
+    #[test]
+    fn shrinking_keeps_only_the_settings_that_matter() {
+        let plan = Plan::dense(3, sim_plan::options::Size::Small, None);
+        let violation = Violation::new(Guarantee::LockFencing, None, "two holders");
+        let find_violation = |smaller: &Plan| {
+            let fails = smaller.options.checkpoints.log_bytes == plan.options.checkpoints.log_bytes;
+            fails.then(|| violation.clone())
+        };
+
+        let shrunk = shrink(&plan, &violation, Duration::from_secs(600), &find_violation).plan;
+
+        let mut expected = sim_plan::options::Options { members: 1, ..Default::default() };
+        expected.checkpoints.log_bytes = plan.options.checkpoints.log_bytes;
+        assert_eq!(shrunk.options, expected);
+        assert_eq!(shrunk.workload.timeout_ms, Workload::standard().timeout_ms);
+    }
+
+    #[test]
+    fn shrunk_plan_can_be_read_back() {
+        let kill = Action::at(100, Fault::Kill { target: Target::Member(2), down_ms: 1 });
+        let plan = Plan { actions: vec![kill], ..Plan::default() };
+        let violation = Violation::new(Guarantee::ApiModel, None, "stale read");
+        let find_violation = |plan: &Plan| (!plan.actions.is_empty()).then(|| violation.clone());
+
+        let shrunk = shrink(&plan, &violation, Duration::from_secs(600), &find_violation).plan;
+
+        assert_eq!(Plan::from_toml(&shrunk.to_short_toml()), Ok(shrunk));
     }
 
     #[test]
