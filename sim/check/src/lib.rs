@@ -13,6 +13,7 @@
 //! | [`causes`] | which failures each injected fault explains |
 //! | [`availability`] | whether a cluster serves under a persistent degradation |
 //! | [`diagnosis`] | whether the tools name the injected faults |
+//! | [`explanation`] | what the log entries of a trace did, and which lines concern a key |
 //! | [`trace`], [`coverage`], [`outcome`] | the results of a run |
 
 // This crate is internal to the simulator and tests, so obvious items need no docs.
@@ -24,6 +25,7 @@ pub mod causes;
 pub mod coverage;
 pub mod diagnosis;
 pub mod expectation;
+pub mod explanation;
 pub mod guarantee;
 pub mod history;
 pub mod invariants;

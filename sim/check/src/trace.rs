@@ -121,10 +121,45 @@ impl<'a> Line<'a> {
         Some(MessageLine { from, to, is_receipt, text: words.next()? })
     }
 
-    /// The member on which the event happened, which is the first one that the line names. Faults,
-    /// notes and violations concern the whole cluster.
+    /// The index and the term in a line such as `m0 applied 13 of term 2: ...`.
+    pub(crate) fn applied_entry(&self) -> Option<(u64, u64)> {
+        let (member, rest) = self.text.split_once(" applied ")?;
+        parse_member(member)?;
+        let (index, rest) = rest.split_once(" of term ")?;
+        Some((index.parse().ok()?, rest.split_once(':')?.0.parse().ok()?))
+    }
+
+    /// The number in a line such as `c1 -> m0 #7 ...`, which is the call's position in the history.
+    pub(crate) fn request_number(&self) -> Option<usize> {
+        self.client_message()?.strip_prefix('#')?.split(' ').next()?.parse().ok()
+    }
+
+    pub(crate) fn is_watch_message(&self) -> bool {
+        self.client_message().is_some_and(|text| text.starts_with("Watch"))
+    }
+
+    /// The text after `c1 -> m0` or `c1 <- m0`. The client may have a name, as in `c1/holder`.
+    fn client_message(&self) -> Option<&'a str> {
+        let text = self.text.strip_prefix('c')?;
+        let arrow_at = [" -> m", " <- m"].iter().filter_map(|arrow| text.find(arrow)).min()?;
+        text[arrow_at..].splitn(4, ' ').nth(3)
+    }
+
+    /// Whether this is a fault, a note or a violation, which concern the whole cluster.
+    pub fn is_cluster_wide(&self) -> bool {
+        ["nemesis", "note:", "VIOLATION"].iter().any(|kind| self.text.starts_with(kind))
+    }
+
+    /// Whether a member reports that it has become the leader.
+    pub fn is_election(&self) -> bool {
+        self.text
+            .split_once(" is Leader ")
+            .is_some_and(|(member, _)| parse_member(member).is_some())
+    }
+
+    /// The member on which the event happened, which is the first one that the line names.
     pub fn member(&self) -> Option<usize> {
-        if ["nemesis", "note:", "VIOLATION"].iter().any(|kind| self.text.starts_with(kind)) {
+        if self.is_cluster_wide() {
             return None;
         }
         self.text.split([' ', ',', ':']).find_map(parse_member)

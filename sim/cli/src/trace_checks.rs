@@ -1,10 +1,11 @@
 //! Tests of traces that need the simulated runtime, and therefore run in `cargo sim test`.
 
 use crate::run;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use clap::{Args, Command, FromArgMatches};
 use sim_plan::Plan;
 use sim_plan::fault::{Action, Fault, Target};
-use sim_report::trace_options;
+use sim_report::trace_options::{self, TraceOptions};
 
 /// Checks that appending a fault to a plan leaves the trace unchanged until that fault.
 pub(crate) fn check_appended_fault() -> Result<()> {
@@ -22,7 +23,7 @@ pub(crate) fn check_appended_fault() -> Result<()> {
     Ok(())
 }
 
-/// Checks that a full trace has Raft messages and log lines, and that recording them does not
+/// Checks that a full trace has Raft messages, log lines and keys, and that recording them does not
 /// change the run.
 pub(crate) fn check_details() -> Result<()> {
     let traced = run::run(&short_plan(), true);
@@ -38,6 +39,21 @@ pub(crate) fn check_details() -> Result<()> {
 
     let mut before_fault = traced.trace.iter().take_while(|line| !line.contains("nemesis"));
     ensure!(before_fault.any(|line| line.contains(" log m0 INFO ")), "no startup log is traced");
+
+    // The explanation finds the entries and requests by parsing their lines.
+    let history = traced.history.context("a full trace has no history")?;
+    let parser = TraceOptions::augment_args(Command::new("trace"));
+    let options = TraceOptions::from_arg_matches(&parser.get_matches_from(["trace", "--key=a/"]))?;
+    let text = options.select(&traced.trace, &history);
+    for (part, is_shown) in [
+        (", writes a/", true),
+        (" -> m0 #", true),
+        (" is Leader ", true),
+        (", writes b/", false),
+        (" log m0 ", false),
+    ] {
+        ensure!(text.contains(part) == is_shown, "`--key a/` is wrong about {part:?}:\n{text}");
+    }
     Ok(())
 }
 

@@ -361,7 +361,7 @@ impl SharedEventLog {
             coverage: event_log.coverage.clone(),
             totals: Totals { simulated_ms: self.now() / 1_000_000, ..event_log.totals.clone() },
             record: None,
-            history: None,
+            history: event_log.trace.keeps_all().then(|| event_log.history.clone()),
         }
     }
 

@@ -3,6 +3,8 @@
 //! They are applied to the outcome of a finished run, so they cannot change the run.
 
 use detcd_timeline::{Arrow, Micros, Timeline};
+use sim_check::explanation::{Explanation, KeyFilter};
+use sim_check::history::History;
 use sim_check::outcome::Outcome;
 use sim_check::trace::{Line, MessageLine};
 use sim_plan::fault::parse_member;
@@ -20,6 +22,10 @@ pub struct TraceOptions {
     /// Show only these members, such as m0,m2 (on a page: only their messages)
     #[arg(long, value_delimiter = ',', value_parser = member, help_heading = "Trace options")]
     member: Vec<usize>,
+    /// Show only the requests, log entries and leases of keys with this prefix, besides faults and
+    /// elections (in a trace, not on a page)
+    #[arg(long, value_name = "PREFIX", help_heading = "Trace options")]
+    key: Option<String>,
     /// Start at this simulated time
     #[arg(long, value_name = "SECONDS", value_parser = seconds, help_heading = "Trace options")]
     from: Option<Micros>,
@@ -31,10 +37,21 @@ pub struct TraceOptions {
 impl TraceOptions {
     /// Prints the selected trace lines in time order. The run must have kept its trace.
     pub fn print_trace(&self, outcome: &Outcome) {
-        print!("{}", self.select(&outcome.trace));
+        let no_history = History::default();
+        let history = outcome.history.as_ref().unwrap_or(&no_history);
+        print!("{}", self.select(&outcome.trace, history));
 
         if self.from.zip(self.to).is_some_and(|(from, to)| from > to) {
             eprintln!("warning: --from is later than --to");
+        }
+        if let Some(prefix) = &self.key {
+            let explanation = Explanation::new(history);
+            let filter = KeyFilter::new(&explanation, prefix.as_bytes());
+            if !outcome.trace.iter().any(|text| filter.matches(&Line::parse(text))) {
+                eprintln!(
+                    "warning: this run recorded nothing about keys that begin with {prefix:?}"
+                );
+            }
         }
         for member in &self.member {
             if !outcome.trace.iter().any(|text| Line::parse(text).member() == Some(*member)) {
@@ -66,8 +83,12 @@ impl TraceOptions {
         format!("{name}{}.html", if is_filtered { "-filtered" } else { "" })
     }
 
-    /// Joins the trace lines that pass all filters, in time order.
-    fn select(&self, trace: &[String]) -> String {
+    /// Joins the trace lines that pass all filters, in time order. Each line about an applied entry
+    /// gets the entry's description from `history`.
+    pub fn select(&self, trace: &[String], history: &History) -> String {
+        let explanation = Explanation::new(history);
+        let keys = self.key.as_ref().map(|prefix| KeyFilter::new(&explanation, prefix.as_bytes()));
+
         let mut selected = Vec::new();
         for text in trace {
             let line = Line::parse(text);
@@ -78,8 +99,15 @@ impl TraceOptions {
                 None => !self.has_time_range(),
             };
 
-            if matches_kind && matches_member && matches_time {
-                selected.push((line.at_us.unwrap_or(Micros::MAX), text.as_str()));
+            let is_context = line.is_cluster_wide() || line.is_election() || line.is_message();
+            let matches_key = is_context || keys.as_ref().is_none_or(|keys| keys.matches(&line));
+
+            if matches_kind && matches_member && matches_time && matches_key {
+                let text = match explanation.describe(&line) {
+                    Some(entry) => format!("{}: {entry}\n", text.trim_end()),
+                    None => text.clone(),
+                };
+                selected.push((line.at_us.unwrap_or(Micros::MAX), text));
             }
         }
 
@@ -180,11 +208,12 @@ mod tests {
         for (options, lines) in [
             (TraceOptions::default(), vec![0, 5, 2, 3, 4, 6]),
             (TraceOptions { member: vec![0], ..all.clone() }, vec![1, 5, 2, 4, 6]),
+            (TraceOptions { key: Some("a".into()), ..TraceOptions::default() }, vec![4]),
             (TraceOptions { member: vec![1], ..all.clone() }, vec![0, 5, 4, 6]),
             (TraceOptions { from: seconds("2").ok(), to: seconds("2.5s").ok(), ..all }, vec![1, 5]),
         ] {
             let expected: String = lines.iter().map(|line| trace[*line].as_str()).collect();
-            assert_eq!(options.select(&trace), expected, "{options:?}");
+            assert_eq!(options.select(&trace, &History::default()), expected, "{options:?}");
         }
     }
 

@@ -5,7 +5,7 @@ pub mod users;
 pub mod validation;
 
 use crate::history::calls::{Request, Response};
-use crate::history::{Context, Entry};
+use crate::history::{Context, Entry, History};
 use crate::model::users::{Users, require};
 use crate::model::validation::as_op;
 use bytes::Bytes;
@@ -92,7 +92,7 @@ pub(crate) struct Model {
 }
 
 /// Reconstructs the client request for an operation, with passwords hashed.
-fn request_of(op: &Op) -> Option<Request> {
+pub(crate) fn request_of(op: &Op) -> Option<Request> {
     Some(match op.clone() {
         Op::Put(request) => Request::Put(request),
         Op::DeleteRange(request) => Request::DeleteRange(request),
@@ -165,6 +165,22 @@ impl Model {
             alarms: Rc::default(),
         };
         Model { keys: Keys::default(), states: vec![empty], writes: BTreeMap::new() }
+    }
+
+    /// The model after the whole log of a history.
+    pub(crate) fn of(history: &History) -> Model {
+        let mut model = match &history.restored_from {
+            Some(snapshot) => Model::of(snapshot).restored(),
+            None => Model::new(),
+        };
+        let empty = Entry::default();
+        let last_index = history.entries.last_key_value().map_or(0, |(index, _)| *index);
+
+        // An index without a recorded entry still needs a state, since `states` is indexed by it.
+        for index in 1..=last_index {
+            model.apply(history.entries.get(&index).unwrap_or(&empty));
+        }
+        model
     }
 
     /// The model of a new cluster that was restored from a snapshot of this model's last state.
