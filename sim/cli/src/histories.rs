@@ -6,10 +6,7 @@ use crate::run;
 use crate::sweep::Plans;
 use anyhow::anyhow;
 use detcd_env::OutputKind;
-use detcd_proto::etcdserverpb::compare::TargetUnion;
-use detcd_proto::etcdserverpb::{Compare, RangeResponse, RequestOp, request_op, response_op};
-use detcd_proto::mvccpb::KeyValue;
-use serde_json::{Value, json};
+use kv_model::porcupine::{self, Operation};
 use sim_check::api::check::check;
 use sim_check::causes::conditions::Conditions;
 use sim_check::coverage::Coverage;
@@ -87,25 +84,14 @@ fn stale_response<'a>(calls: &'a [Call], read: &Call) -> Option<&'a Response> {
 }
 
 fn save(path: &Path, verdict: &str, history: &History) -> anyhow::Result<()> {
-    let operations: Vec<Value> = history.calls.iter().filter_map(operation).collect();
-    let text = json!({ "verdict": verdict, "operations": operations }).to_string();
-    Ok(files::write_output(HISTORY_FILE, path, &text)?)
+    let operations = Vec::from_iter(history.calls.iter().filter_map(operation));
+    Ok(files::write_output(HISTORY_FILE, path, &porcupine::to_json(verdict, &operations))?)
 }
 
-/// A call as JSON. `None` if it is not a KV call, or has certainly neither read nor written.
-fn operation(call: &Call) -> Option<Value> {
-    use response_op::Response::{ResponseDeleteRange, ResponsePut, ResponseRange, ResponseTxn};
-
-    let op = sim_check::model::validation::as_op(&call.request)?;
-    let response = match call.response().cloned() {
-        Some(Response::Range(range)) => Some(ResponseRange(range)),
-        Some(Response::Put(put)) => Some(ResponsePut(put)),
-        Some(Response::DeleteRange(delete)) => Some(ResponseDeleteRange(delete)),
-        Some(Response::Txn(txn)) => Some(ResponseTxn(txn)),
-        _ => None,
-    };
-
+/// `None` if the call has certainly neither read nor written.
+fn operation(call: &Call) -> Option<Operation<'_>> {
     // A write without a response may still have been applied, so the checker must know of it.
+    let response = call.response();
     if response.is_none() {
         let is_read = matches!(call.request, Request::Range(_));
         if is_read || call.error().is_some_and(has_no_effect) {
@@ -113,90 +99,12 @@ fn operation(call: &Call) -> Option<Value> {
         }
     }
 
-    let revision = call.response().map(Response::revision);
-    let reply =
-        response.map(|response| json!({ "revision": revision, "answer": answer(&response) }));
-    Some(json!({
-        "client": call.context.client,
-        "called": call.context.called_at,
-        "returned": call.context.returned_at,
-        "request": request(&op),
-        "reply": reply,
-    }))
-}
-
-/// Converts a KV operation to the JSON format of the independent checker.
-fn request(op: &request_op::Request) -> Value {
-    match op {
-        request_op::Request::RequestRange(range) => {
-            json!({ "Range": { "span": span(&range.key, &range.range_end), "limit": range.limit } })
-        }
-        request_op::Request::RequestPut(put) => {
-            let key = text(&put.key);
-            json!({ "Put": { "key": key, "value": text(&put.value), "prev_kv": put.prev_kv } })
-        }
-        request_op::Request::RequestDeleteRange(delete) => {
-            json!({ "Delete": { "span": span(&delete.key, &delete.range_end) } })
-        }
-        request_op::Request::RequestTxn(txn) => {
-            let compares = txn.compare.iter().map(comparison);
-            json!({ "Txn": {
-                "compares": Vec::from_iter(compares),
-                "success": branch(&txn.success),
-                "failure": branch(&txn.failure),
-            } })
-        }
-    }
-}
-
-/// Converts a transaction's condition to JSON. The exported workloads have only one kind: the key's
-/// mod revision is less than a given one.
-fn comparison(compare: &Compare) -> Value {
-    let Some(TargetUnion::ModRevision(revision)) = compare.target_union else {
-        unreachable!("an everyday transaction compares the revision of a key");
-    };
-    json!({ "key": text(&compare.key), "relation": "Less", "operand": { "Mod": revision } })
-}
-
-fn branch(ops: &[RequestOp]) -> Vec<Value> {
-    ops.iter().filter_map(|op| op.request.as_ref()).map(request).collect()
-}
-
-/// Converts the response to a KV operation to the JSON format of the independent checker.
-fn answer(response: &response_op::Response) -> Value {
-    match response {
-        response_op::Response::ResponseRange(RangeResponse { kvs, count, more, .. }) => {
-            let kvs = Vec::from_iter(kvs.iter().map(key_value));
-            json!({ "Range": { "kvs": kvs, "count": count, "more": more } })
-        }
-        response_op::Response::ResponsePut(put) => {
-            json!({ "Put": { "prev": put.prev_kv.as_ref().map(key_value) } })
-        }
-        response_op::Response::ResponseDeleteRange(delete) => {
-            json!({ "Delete": { "deleted": delete.deleted, "prevs": [] } })
-        }
-        response_op::Response::ResponseTxn(txn) => {
-            let answers = txn.responses.iter().filter_map(|op| op.response.as_ref()).map(answer);
-            json!({ "Txn": { "succeeded": txn.succeeded, "answers": Vec::from_iter(answers) } })
-        }
-    }
-}
-
-fn key_value(kv: &KeyValue) -> Value {
-    json!({
-        "key": text(&kv.key),
-        "value": text(&kv.value),
-        "create_revision": kv.create_revision,
-        "mod_revision": kv.mod_revision,
-        "version": kv.version,
-        "lease": kv.lease,
+    Some(Operation {
+        client: call.context.client,
+        called_at: call.context.called_at,
+        // The checker ignores this time for a call without a response.
+        returned_at: call.context.returned_at.unwrap_or(call.context.called_at),
+        request: &call.request,
+        response,
     })
-}
-
-fn span(key: &[u8], end: &[u8]) -> Value {
-    json!({ "key": text(key), "end": text(end) })
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }

@@ -8,8 +8,9 @@ use crate::support::timeouts::TIMEOUT;
 use detcd_proto::etcdserverpb as pb;
 use harness::{Cluster, Wait, retry_async};
 use history::linearizability::{Verdict, check};
-use history::{Generator, History, Operation, Outcome, Range};
-use history::{Request, Span, Weights, Workload, wire};
+use history::{History, Operation, Outcome};
+use kv_model::calls::{Request, send};
+use kv_model::generator::{BasicGenerator, Weights};
 use pb::cluster_client::ClusterClient;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -21,6 +22,7 @@ const RETRY: Wait = Wait::up_to(TIMEOUT).pause_ms(200);
 /// How long a client waits for a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENTS: u64 = 4;
+const KEYS: u64 = 6;
 
 /// State shared by the clients: the member addresses and the history.
 struct Load {
@@ -40,11 +42,10 @@ impl Load {
         let url = self.urls.lock().expect("no client panics")[member].clone();
 
         let called_at = self.now();
-        let mut caller = kv(&url);
-        let call = wire::send(&mut caller, &request);
+        let call = send(channel(&url), tonic::Request::new(request.clone()));
         let outcome = match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
             Ok(Ok(reply)) => Outcome::Done(reply),
-            Ok(Err(status)) => wire::failure(&status),
+            Ok(Err(status)) => Outcome::of_error(&status),
             Err(_) => Outcome::Unknown("the client gave up".to_string()),
         };
         let returned_at = self.now();
@@ -59,10 +60,9 @@ impl Load {
 
 /// Sends sequential requests to the current members.
 async fn client(load: Arc<Load>, client: u64) {
-    let weights = Weights { put: 3, get: 9, range: 0, delete: 2, transaction: 6 };
-    let workload = Workload { keys: 5, weights };
+    let weights = Weights { put: 3, get: 9, delete: 2, transaction: 6, ..Weights::default() };
+    let mut generator = BasicGenerator::new(7, client, KEYS, weights);
 
-    let mut generator = Generator::new(7, client, &workload);
     let mut number = 0;
     while !load.is_stopped.load(Ordering::SeqCst) {
         let members = load.urls.lock().expect("no client panics").len();
@@ -174,8 +174,12 @@ async fn history_is_linearizable_during_membership_changes() {
     // to determine their effects.
     let gaps = load.history.lock().expect("no client panics").unexplained_revisions();
     for revision in gaps {
-        let mut range = Range::of(Span::all());
-        range.revision = revision;
+        let range = pb::RangeRequest {
+            key: "\0".into(),
+            range_end: "\0".into(),
+            revision,
+            ..Default::default()
+        };
         load.send(CLIENTS, 0, Request::Range(range)).await;
     }
 

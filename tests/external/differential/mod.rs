@@ -5,7 +5,6 @@
 //! `DETCD_PROGRAM`.
 
 mod calls;
-mod generate;
 mod headers;
 mod idempotence;
 mod requests;
@@ -27,11 +26,11 @@ pub(crate) fn requests_and_watches() -> Result<()> {
     block_on(async {
         let etcd = Server::start(&settings::tool("DETCD_ETCD")?).await?;
         let detcd = Server::start(&settings::server()).await?;
-        let mut servers = Servers { etcd, detcd };
+        let servers = Servers { etcd, detcd };
 
         let seed = settings::value("DETCD_SEED", 1);
-        no_failures(requests::compare(seed, &mut servers).await)?;
-        no_failures(watches::compare(seed, WATCH_ROUNDS, &mut servers).await)
+        no_failures(requests::compare(seed, &servers).await)?;
+        no_failures(watches::compare(seed, WATCH_ROUNDS, &servers).await)
     })
 }
 

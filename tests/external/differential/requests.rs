@@ -1,8 +1,9 @@
 //! Compares the responses to random requests of the KV and Lease services.
 
-use super::generate::{Call, Generator};
 use super::server::{Response, Server, Servers};
 use crate::support::settings;
+use kv_model::calls::Request;
+use kv_model::generator::Generator;
 use std::collections::BTreeMap;
 use std::time::Instant;
 use tonic::Code;
@@ -13,21 +14,21 @@ const DIFFERENCES_MAX: usize = 5;
 const PRINTED_LENGTH_MAX: usize = 1500;
 
 /// Sends all requests sequentially to both servers and returns the number of differences.
-pub(super) async fn compare(seed: u64, servers: &mut Servers) -> usize {
+pub(super) async fn compare(seed: u64, servers: &Servers) -> usize {
     let request_count: u64 = settings::value("DETCD_REQUESTS", 20_000);
-    let mut generator = Generator::new(seed, /* uses_leases */ true);
+    let mut generator = Generator::with_edge_cases(seed);
     let mut counts_by_label: BTreeMap<String, u64> = BTreeMap::new();
     let mut differences = 0;
     let mut sent = 0;
 
     let begin = Instant::now();
     while sent < request_count && differences < DIFFERENCES_MAX {
-        let call = generator.call();
+        let call = generator.any_request();
         sent += 1;
 
-        if generator.chance(1)
-            && let Some(invalid) = generator.with_unknown_enum(call.clone())
-            && !rejects_unknown_enum(&mut servers.detcd, &invalid).await
+        if sent % 100 == 0
+            && let Some(invalid) = generator.with_unknown_enum(&call)
+            && !rejects_unknown_enum(&servers.detcd, &invalid).await
         {
             differences += 1;
         }
@@ -56,7 +57,7 @@ pub(super) async fn compare(seed: u64, servers: &mut Servers) -> usize {
 ///
 /// etcd 3.5 ignores some invalid values and crashes on a sort order combined with an unknown sort
 /// target. detcd rejects them all.
-async fn rejects_unknown_enum(detcd: &mut Server, call: &Call) -> bool {
+async fn rejects_unknown_enum(detcd: &Server, call: &Request) -> bool {
     let response = detcd.send(call).await;
     if response.code == Code::InvalidArgument {
         return true;
@@ -68,18 +69,8 @@ async fn rejects_unknown_enum(detcd: &mut Server, call: &Call) -> bool {
 }
 
 /// The kind of call and the kind of response, for the summary table.
-fn label(call: &Call, response: &Response) -> String {
-    let kind = match call {
-        Call::Range(_) => "Range",
-        Call::Put(_) => "Put",
-        Call::DeleteRange(_) => "DeleteRange",
-        Call::Txn(_) => "Txn",
-        Call::Compact(_) => "Compact",
-        Call::LeaseGrant(_) => "LeaseGrant",
-        Call::LeaseRevoke(_) => "LeaseRevoke",
-        Call::LeaseTimeToLive(_) => "LeaseTimeToLive",
-    };
-
+fn label(call: &Request, response: &Response) -> String {
+    let kind = call.name();
     if response.code == Code::Ok {
         return format!("{kind}: Ok");
     }

@@ -1,28 +1,24 @@
 //! The two servers under comparison. Responses are normalized to remove fields that may differ.
 
-use super::generate::Call;
 use crate::support::grpc;
 use anyhow::Result;
 use detcd_proto::etcdserverpb as pb;
 use harness::Cluster;
-use pb::kv_client::KvClient;
-use pb::lease_client::LeaseClient;
-use pb::response_op::Response as OpResponse;
-use std::fmt::Debug;
+use kv_model::calls::{self, Request};
+use kv_model::generator::EDGE_CASE_LEASES;
+use pb::request_op::Request as Op;
 use std::path::Path;
+use tonic::Code;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 pub(super) struct Servers {
     pub(super) etcd: Server,
     pub(super) detcd: Server,
 }
 
-/// A running server and its connected clients.
+/// A running server and a connection to it.
 pub(super) struct Server {
     pub(super) channel: Channel,
-    kv: KvClient<Channel>,
-    lease: LeaseClient<Channel>,
     /// Kills the process on drop.
     _cluster: Cluster,
 }
@@ -39,8 +35,26 @@ pub(super) struct Response {
 
 impl Servers {
     /// Sends a request to both servers concurrently and returns `(etcd, detcd)` responses.
-    pub(super) async fn send(&mut self, call: &Call) -> (Response, Response) {
-        futures::join!(self.etcd.send(call), self.detcd.send(call))
+    pub(super) async fn send(&self, request: &Request) -> (Response, Response) {
+        let mut request = request.clone();
+        if let Request::Txn(txn) = &mut request {
+            remove_open_ended_deletions(txn);
+        }
+        futures::join!(self.etcd.send(&request), self.detcd.send(&request))
+    }
+}
+
+/// etcd treats a zero-byte `range_end` literally when checking a transaction for overlaps, and may
+/// then crash on one that it accepted.
+fn remove_open_ended_deletions(txn: &mut pb::TxnRequest) {
+    for op in txn.success.iter_mut().chain(&mut txn.failure) {
+        match &mut op.request {
+            Some(Op::RequestDeleteRange(delete)) if delete.range_end == "\0" => {
+                delete.range_end.clear()
+            }
+            Some(Op::RequestTxn(nested)) => remove_open_ended_deletions(nested),
+            _ => {}
+        }
     }
 }
 
@@ -49,110 +63,51 @@ impl Server {
     pub(super) async fn start(binary: &Path) -> Result<Server> {
         let cluster = Cluster::start(binary, 1, &[])?;
         let channel = grpc::connect(&cluster.members[0].client_url).await?;
-
-        let kv = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
-        let lease = LeaseClient::new(channel.clone());
-        Ok(Server { channel, kv, lease, _cluster: cluster })
+        Ok(Server { channel, _cluster: cluster })
     }
 
-    /// Sends one call and waits for its response.
-    pub(super) async fn send(&mut self, call: &Call) -> Response {
-        match call.clone() {
-            Call::Range(request) => to_response(self.kv.range(request).await),
-            Call::Put(request) => to_response(self.kv.put(request).await),
-            Call::DeleteRange(request) => to_response(self.kv.delete_range(request).await),
-            Call::Txn(request) => to_response(self.kv.txn(request).await),
-            Call::Compact(request) => to_response(self.kv.compact(request).await),
-            Call::LeaseGrant(request) => self.grant_lease(request).await,
-            Call::LeaseRevoke(request) => to_response(self.lease.lease_revoke(request).await),
-            Call::LeaseTimeToLive(request) => self.time_to_live(request).await,
+    /// Sends one request and waits for its response.
+    pub(super) async fn send(&self, request: &Request) -> Response {
+        match calls::send(self.channel.clone(), tonic::Request::new(request.clone())).await {
+            Ok(mut response) => {
+                normalize(request, &mut response);
+                let text = format!("{response:?}");
+                Response { revision: response.revision(), code: Code::Ok, text }
+            }
+            Err(status) => {
+                Response { revision: 0, code: status.code(), text: status.message().to_string() }
+            }
         }
     }
+}
 
-    async fn grant_lease(&mut self, request: pb::LeaseGrantRequest) -> Response {
-        let server_chooses_id = request.id == 0;
-        let mut result = self.lease.lease_grant(request).await;
+fn normalize(request: &Request, response: &mut calls::Response) {
+    response.edit_headers(normalize_header);
 
-        if server_chooses_id && let Ok(response) = &mut result {
-            response.get_mut().id = 0;
+    match (request, response) {
+        // Each server chooses a different ID.
+        (Request::LeaseGrant(grant), calls::Response::LeaseGrant(granted)) if grant.id == 0 => {
+            granted.id = 0;
         }
-        to_response(result)
-    }
-
-    async fn time_to_live(&mut self, request: pb::LeaseTimeToLiveRequest) -> Response {
-        let mut result = self.lease.lease_time_to_live(request).await;
-
-        if let Ok(response) = &mut result {
-            let lease = response.get_mut();
+        (_, calls::Response::LeaseLeases(list)) => {
+            list.leases.retain(|lease| EDGE_CASE_LEASES.contains(&lease.id));
+            list.leases.sort_by_key(|lease| lease.id);
+        }
+        (_, calls::Response::LeaseTimeToLive(lease)) => {
             // The remaining TTL depends on timing, so compare only its sign.
             lease.ttl = lease.ttl.signum();
             // etcd lists these keys in any order, because they come from a map.
             lease.keys.sort();
         }
-        to_response(result)
+        (_, _) => {}
     }
 }
 
-/// Responses that have a header.
-pub(super) trait HasHeader: Debug {
-    fn header(&mut self) -> &mut Option<pb::ResponseHeader>;
-
-    /// Normalizes the responses that this one contains.
-    fn normalize_nested(&mut self) {}
-}
-
-macro_rules! has_header {
-    ($($name:ident),*) => { $(
-        impl HasHeader for pb::$name {
-            fn header(&mut self) -> &mut Option<pb::ResponseHeader> {
-                &mut self.header
-            }
-        }
-    )* };
-}
-has_header!(RangeResponse, PutResponse, DeleteRangeResponse, CompactionResponse);
-has_header!(LeaseGrantResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse, WatchResponse);
-
-impl HasHeader for pb::TxnResponse {
-    fn header(&mut self) -> &mut Option<pb::ResponseHeader> {
-        &mut self.header
-    }
-
-    fn normalize_nested(&mut self) {
-        for op in &mut self.responses {
-            match op.response.as_mut() {
-                Some(OpResponse::ResponseRange(range)) => normalize(range),
-                Some(OpResponse::ResponsePut(put)) => normalize(put),
-                Some(OpResponse::ResponseDeleteRange(delete)) => normalize(delete),
-                Some(OpResponse::ResponseTxn(txn)) => normalize(txn),
-                None => {}
-            }
-        }
-    }
-}
-
-/// Removes the ids and the term, which differ between clusters, from all headers.
-pub(super) fn normalize(response: &mut impl HasHeader) {
-    response.normalize_nested();
-
-    if let Some(header) = response.header() {
+/// Removes the IDs and the term, which differ between clusters.
+pub(super) fn normalize_header(header: &mut Option<pb::ResponseHeader>) {
+    if let Some(header) = header {
         header.cluster_id = 0;
         header.member_id = 0;
         header.raft_term = 0;
-    }
-}
-
-fn to_response(result: Result<tonic::Response<impl HasHeader>, Status>) -> Response {
-    match result {
-        Ok(response) => {
-            let mut response = response.into_inner();
-            normalize(&mut response);
-
-            let revision = response.header().as_ref().map_or(0, |header| header.revision);
-            Response { revision, code: Code::Ok, text: format!("{response:?}") }
-        }
-        Err(status) => {
-            Response { revision: 0, code: status.code(), text: status.message().to_string() }
-        }
     }
 }

@@ -1,6 +1,6 @@
 //! Collects the parts of a watch stream's responses that clients can rely on.
 
-use super::server::{Server, normalize};
+use super::server::{Server, normalize_header};
 use detcd_proto::etcdserverpb as pb;
 use futures::channel::mpsc;
 use pb::watch_client::WatchClient;
@@ -95,7 +95,7 @@ impl Received {
     }
 
     fn add(&mut self, mut response: pb::WatchResponse) {
-        normalize(&mut response);
+        normalize_header(&mut response.header);
         let id = response.watch_id;
         if response.compact_revision != 0 {
             self.compacted.insert(id);

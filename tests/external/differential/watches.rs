@@ -1,23 +1,27 @@
 //! Creates random watches with random options on both servers, over the same history.
 
-use super::generate::{Call, Generator};
 use super::server::{Response, Server, Servers};
 use super::watch_stream::{self, WatchStream};
 use detcd_proto::etcdserverpb as pb;
+use kv_model::calls::Request;
+use kv_model::generator::Generator;
 use pb::maintenance_client::MaintenanceClient;
-use pb::watch_create_request::FilterType;
 use pb::watch_request::RequestUnion;
+use sim_machine::random::SimRng;
 use tonic::Code;
 
 const STREAMS_PER_ROUND: usize = 8;
 const WATCHES_PER_STREAM: usize = 6;
-/// The number of writes before and after the watches of a round are created.
-const WRITES: usize = 60;
+/// Each stream has a watch that is never canceled. Unlike etcd 3.4, detcd does not answer a
+/// progress request on a stream that has no watches left.
+const PERMANENT_WATCH_ID: i64 = 100;
+/// The number of requests, mostly writes, before and after the watches of a round are created.
+const WRITES: usize = 70;
 /// The index of the write that may be replaced by a compaction.
 const COMPACTING_WRITE: usize = 7;
 
 /// Runs watch rounds until one differs, and returns the number of differences.
-pub(super) async fn compare(seed: u64, round_count: u64, servers: &mut Servers) -> usize {
+pub(super) async fn compare(seed: u64, round_count: u64, servers: &Servers) -> usize {
     let mut rounds = Rounds::new(seed, servers).await;
 
     let mut differences = 0;
@@ -34,8 +38,9 @@ pub(super) async fn compare(seed: u64, round_count: u64, servers: &mut Servers) 
 
 /// State carried between rounds.
 struct Rounds<'a> {
-    servers: &'a mut Servers,
+    servers: &'a Servers,
     generator: Generator,
+    rng: SimRng,
     etcd_keeps_tombstones: bool,
     /// The revision of the test's last compaction.
     compacted: Option<i64>,
@@ -43,11 +48,12 @@ struct Rounds<'a> {
 }
 
 impl<'a> Rounds<'a> {
-    async fn new(seed: u64, servers: &'a mut Servers) -> Rounds<'a> {
+    async fn new(seed: u64, servers: &'a Servers) -> Rounds<'a> {
         let mut rounds = Rounds {
             etcd_keeps_tombstones: keeps_tombstones(&servers.etcd).await,
             servers,
-            generator: Generator::new(seed ^ 0x77, false),
+            generator: Generator::with_edge_cases(seed ^ 0x77),
+            rng: SimRng::new(seed, "watches"),
             compacted: None,
             event_count: 0,
         };
@@ -77,7 +83,7 @@ impl<'a> Rounds<'a> {
         drain_all(&mut etcd_streams).await;
         drain_all(&mut detcd_streams).await;
 
-        let ending = ending_requests(&mut self.generator);
+        let ending = ending_requests(&mut self.rng);
         for streams in [&mut etcd_streams, &mut detcd_streams] {
             for stream in streams.iter() {
                 stream.send(&ending);
@@ -103,25 +109,25 @@ impl<'a> Rounds<'a> {
     /// Writes a part of the history on both servers, and sometimes compacts it.
     async fn write_history(&mut self) {
         for number in 0..WRITES {
-            if number == COMPACTING_WRITE && self.generator.chance(30) {
+            if number == COMPACTING_WRITE && self.rng.chance(300) {
                 self.compact(self.generator.revision - 20).await;
                 continue;
             }
 
-            let call = self.generator.write();
+            let call = self.generator.kv_request();
             let response = self.send_to_both(&call).await;
             self.generator.revision = self.generator.revision.max(response.revision);
         }
     }
 
     async fn compact(&mut self, revision: i64) {
-        let call = Call::Compact(pb::CompactionRequest { revision, physical: true });
+        let call = Request::Compact(pb::CompactionRequest { revision, physical: true });
         if self.send_to_both(&call).await.code == Code::Ok {
             self.compacted = Some(revision);
         }
     }
 
-    async fn send_to_both(&mut self, call: &Call) -> Response {
+    async fn send_to_both(&self, call: &Request) -> Response {
         let (etcd, detcd) = self.servers.send(call).await;
         assert_eq!(etcd, detcd, "the histories must agree before watches can: {call:?}");
         etcd
@@ -129,9 +135,20 @@ impl<'a> Rounds<'a> {
 
     /// The requests that create the watches of one stream.
     fn create_requests(&mut self) -> Vec<pb::WatchRequest> {
-        let mut requests = Vec::new();
+        let permanent = pb::WatchCreateRequest {
+            key: "a".into(),
+            watch_id: PERMANENT_WATCH_ID,
+            ..Default::default()
+        };
+        let mut requests = vec![watch_request(RequestUnion::CreateRequest(permanent))];
+
         for _ in 0..WATCHES_PER_STREAM {
-            let mut create = random_watch(&mut self.generator);
+            let RequestUnion::CreateRequest(mut create) = self.generator.watch_request(true) else {
+                unreachable!("the first request of a stream creates a watcher");
+            };
+            // etcd's releases differ on a negative revision, and on a progress request while a
+            // watch still waits for its first revision.
+            create.start_revision = create.start_revision.clamp(0, self.generator.revision + 8);
 
             // All etcd releases agree when the watch starts just after the compacted revision.
             if !self.etcd_keeps_tombstones && Some(create.start_revision) == self.compacted {
@@ -158,44 +175,11 @@ async fn keeps_tombstones(etcd: &Server) -> bool {
     }
 }
 
-fn random_watch(generator: &mut Generator) -> pb::WatchCreateRequest {
-    let key = generator.key();
-    let range_end = generator.range_end(&key);
-
-    // A watch starts now, in the future, or in the past.
-    let start_revision = match generator.below(10) {
-        0..3 => 0,
-        3 => generator.revision + generator.below(8) as i64,
-        4 => generator.some_revision().max(0),
-        _ => (generator.revision - generator.below(100) as i64).max(1),
-    };
-
-    let filters = match generator.below(6) {
-        0 => vec![FilterType::Noput.into()],
-        1 => vec![FilterType::Nodelete.into()],
-        2 => vec![FilterType::Noput.into(), FilterType::Nodelete.into()],
-        _ => vec![],
-    };
-
-    // With 0, the server chooses the id.
-    let watch_id = if generator.chance(20) { generator.below(8) as i64 } else { 0 };
-    pb::WatchCreateRequest {
-        key,
-        range_end,
-        start_revision,
-        filters,
-        prev_kv: generator.chance(50),
-        fragment: generator.chance(20),
-        watch_id,
-        ..Default::default()
-    }
-}
-
 /// Generates a progress request and cancel requests for watches that may not exist.
-fn ending_requests(generator: &mut Generator) -> Vec<pb::WatchRequest> {
+fn ending_requests(rng: &mut SimRng) -> Vec<pb::WatchRequest> {
     let mut requests = vec![watch_request(RequestUnion::ProgressRequest(Default::default()))];
-    for _ in 0..generator.below(4) {
-        let cancel = pb::WatchCancelRequest { watch_id: generator.below(10) as i64 };
+    for _ in 0..rng.below(4) {
+        let cancel = pb::WatchCancelRequest { watch_id: rng.below(10) as i64 };
         requests.push(watch_request(RequestUnion::CancelRequest(cancel)));
     }
     requests

@@ -5,16 +5,15 @@
 mod driver;
 
 use crate::fixture::Machine;
-use bytes::Bytes;
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
-use detcd_proto::etcdserverpb::compare;
-use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::v3electionpb::{LeaderKey, ProclaimRequest, ResignRequest};
 use detcd_proto::v3lockpb::UnlockRequest;
 use detcd_server::{Caller, Server};
 use detcd_state::apply::request::Op;
 use driver::{CALLS, check_every_recovery, end_to_end, start};
+use kv_model::calls::Request;
+use kv_model::generator::Generator;
 use proptest::prelude::*;
 use prost::Message;
 use prost::encoding::WireType;
@@ -226,53 +225,6 @@ fn fuzzed_number() -> impl Strategy<Value = i64> {
     prop_oneof![4 => 0..4_i64, 1 => Just(-1), 1 => Just(i64::MAX), 1 => Just(i64::MIN)]
 }
 
-fn fuzzed_key() -> impl Strategy<Value = Bytes> {
-    prop::sample::select(vec!["", "\0", "a", "a/", "a/1", "b"]).prop_map(Bytes::from)
-}
-
-fn fuzzed_op() -> impl Strategy<Value = pb::RequestOp> {
-    let request = prop_oneof![
-        (fuzzed_key(), fuzzed_number(), any::<(bool, bool, bool)>()).prop_map(
-            |(key, lease, flags)| {
-                let (prev_kv, ignore_value, ignore_lease) = flags;
-                let value = if ignore_value { Bytes::new() } else { key.clone() };
-                let put = pb::PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease };
-                Request::RequestPut(put)
-            }
-        ),
-        (fuzzed_key(), fuzzed_key(), any::<bool>()).prop_map(|(key, range_end, prev_kv)| {
-            Request::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv })
-        }),
-        (fuzzed_key(), fuzzed_key(), fuzzed_number(), fuzzed_number()).prop_map(
-            |(key, range_end, revision, limit)| {
-                let range =
-                    pb::RangeRequest { key, range_end, revision, limit, ..Default::default() };
-                Request::RequestRange(range)
-            }
-        ),
-    ];
-    prop::option::weighted(0.95, request).prop_map(|request| pb::RequestOp { request })
-}
-
-fn fuzzed_ops() -> impl Strategy<Value = Vec<pb::RequestOp>> {
-    prop::collection::vec(fuzzed_op(), 0..4)
-}
-
-fn fuzzed_txn() -> impl Strategy<Value = pb::TxnRequest> {
-    // The ranges include an invalid enum value at each end.
-    let compare = (fuzzed_key(), -1..5_i32, -1..6_i32, fuzzed_number()).prop_map(
-        |(key, result, target, number)| pb::Compare {
-            result,
-            target,
-            key,
-            range_end: Bytes::new(),
-            target_union: Some(compare::TargetUnion::ModRevision(number)),
-        },
-    );
-    (prop::collection::vec(compare, 0..2), fuzzed_ops(), fuzzed_ops())
-        .prop_map(|(compare, success, failure)| pb::TxnRequest { compare, success, failure })
-}
-
 /// Encodes a call as `driver::parse_calls` reads it.
 fn call(path: &str, message: Vec<u8>) -> Vec<u8> {
     let number = CALLS.iter().position(|call| *call == path).unwrap();
@@ -280,18 +232,30 @@ fn call(path: &str, message: Vec<u8>) -> Vec<u8> {
     [&[number as u8], &length[..], &message].concat()
 }
 
+/// Encodes a KV request with boundary values, and optionally with an invalid enum value.
+fn kv_call((seed, has_unknown_enum): (u64, bool)) -> Vec<u8> {
+    let mut generator = Generator::with_edge_cases(seed);
+    generator.revision = 3;
+    let mut request = generator.kv_request();
+    if has_unknown_enum && let Some(invalid) = generator.with_unknown_enum(&request) {
+        request = invalid;
+    }
+
+    let message = match &request {
+        Request::Put(put) => put.encode_to_vec(),
+        Request::Range(range) => range.encode_to_vec(),
+        Request::Txn(txn) => txn.encode_to_vec(),
+        Request::DeleteRange(delete) => delete.encode_to_vec(),
+        other => unreachable!("not a KV request: {other}"),
+    };
+    call(&format!("/etcdserverpb.KV/{}", request.name()), message)
+}
+
 fn fuzzed_call() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
-        4 => fuzzed_op().prop_map(|op| match op.request {
-            Some(Request::RequestPut(put)) => call("/etcdserverpb.KV/Put", put.encode_to_vec()),
-            Some(Request::RequestDeleteRange(delete)) => {
-                call("/etcdserverpb.KV/DeleteRange", delete.encode_to_vec())
-            }
-            // An empty key, written out as field 1 with the length 0.
-            Some(_) => call("/etcdserverpb.KV/Range", vec![10, 0]),
-            None => call("/etcdserverpb.KV/Range", Vec::new()),
-        }),
-        4 => fuzzed_txn().prop_map(|txn| call("/etcdserverpb.KV/Txn", txn.encode_to_vec())),
+        8 => (any::<u64>(), prop::bool::weighted(0.2)).prop_map(kv_call),
+        // An empty key, written out as field 1 with the length 0.
+        1 => (0..CALLS.len()).prop_map(|path| call(CALLS[path], vec![10, 0])),
         // Most messages begin with one or two numbers: ids, revisions, seconds.
         6 => (0..CALLS.len(), fuzzed_number(), fuzzed_number()).prop_map(|(path, ttl, id)| {
             let grant = pb::LeaseGrantRequest { ttl, id };

@@ -2,8 +2,9 @@
 //! uses one member.
 
 use crate::support::grpc::{block_on, connect_lazy};
-use detcd_proto::etcdserverpb::kv_client::KvClient;
-use history::{Generator, History, Operation, Outcome, Weights, Workload, wire};
+use history::{History, Operation, Outcome};
+use kv_model::calls::send;
+use kv_model::generator::{BasicGenerator, Weights};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -12,6 +13,7 @@ use tonic::Status;
 /// The last client of each member is read-only. On a partitioned leader, a client that also writes
 /// would block on its writes and miss stale reads.
 const CLIENTS_PER_MEMBER: usize = 3;
+const KEYS: u64 = 6;
 /// The request timeout.
 const CALL_TIMEOUT: Duration = Duration::from_millis(1000);
 /// The time between two requests of one client.
@@ -97,7 +99,7 @@ impl Observations {
 
 fn is_acknowledged_write(operation: &Operation) -> bool {
     match &operation.outcome {
-        Outcome::Done(reply) => reply.body.wrote(),
+        Outcome::Done(reply) => reply.wrote(),
         Outcome::Rejected(_) | Outcome::Failed(_) | Outcome::Unknown(_) => false,
     }
 }
@@ -115,18 +117,19 @@ async fn run_client(number: usize, urls: &[String], seed: u64, observations: &Ob
     let only_reads = number / urls.len() == CLIENTS_PER_MEMBER - 1;
 
     let weights = if only_reads {
-        Weights { put: 0, get: 4, range: 1, delete: 0, transaction: 0 }
+        Weights { get: 4, range: 1, ..Weights::default() }
     } else {
-        Weights { put: 4, get: 4, range: 1, delete: 1, transaction: 4 }
+        Weights { put: 4, get: 4, range: 1, delete: 1, transaction: 4, ..Weights::default() }
     };
-    let workload = Workload { keys: 5, weights };
-    let mut generator = Generator::new(seed, client, &workload).with_leases(&observations.leases);
-    let mut kv = KvClient::new(connect_lazy(&urls[member]));
+    let mut generator =
+        BasicGenerator::new(seed, client, KEYS, weights).with_leases(&observations.leases);
+    let mut channel = connect_lazy(&urls[member]);
 
     while !observations.stop.load(Ordering::Relaxed) {
         let request = generator.request();
         let called_at = observations.now_ns();
-        let response = tokio::time::timeout(CALL_TIMEOUT, wire::send(&mut kv, &request)).await;
+        let call = send(channel.clone(), tonic::Request::new(request.clone()));
+        let response = tokio::time::timeout(CALL_TIMEOUT, call).await;
         let returned_at = observations.now_ns();
 
         let outcome = match response {
@@ -143,7 +146,7 @@ async fn run_client(number: usize, urls: &[String], seed: u64, observations: &Ob
         if has_failed {
             // Reconnect, since the old connection may not retransmit until seconds after the
             // network heals.
-            kv = KvClient::new(connect_lazy(&urls[member]));
+            channel = connect_lazy(&urls[member]);
             tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
         } else {
             tokio::time::sleep(PAUSE).await;
@@ -156,6 +159,6 @@ fn failure(status: &Status) -> Outcome {
     if status.message() == "tcp connect error" {
         Outcome::Failed("no connection".to_string())
     } else {
-        wire::failure(status)
+        Outcome::of_error(status)
     }
 }

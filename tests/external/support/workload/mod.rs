@@ -53,5 +53,5 @@ pub(crate) fn check_history(history: &History) -> Result<History> {
 }
 
 fn is_unknown_write(operation: &Operation) -> bool {
-    matches!(operation.outcome, Outcome::Unknown(_)) && operation.request.may_write()
+    matches!(operation.outcome, Outcome::Unknown(_)) && operation.may_write()
 }

@@ -5,7 +5,7 @@ use crate::support::grpc::{block_on, connect_lazy};
 use anyhow::{Context, Result, ensure};
 use detcd_proto::etcdserverpb as pb;
 use futures::StreamExt;
-use history::{Span, Stream, wire};
+use history::{Delivery, Span, Stream};
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use std::time::Duration;
@@ -26,8 +26,8 @@ pub(crate) fn all_changes(urls: &[String], observations: &Observations) -> Resul
 async fn changes(member: usize, url: &str, observations: &Observations) -> Result<Stream> {
     let span = Span::all();
     let create = pb::WatchCreateRequest {
-        key: wire::bytes(&span.key),
-        range_end: wire::bytes(&span.end),
+        key: span.key.clone(),
+        range_end: span.end.clone(),
         start_revision: 1,
         prev_kv: true,
         ..Default::default()
@@ -62,7 +62,7 @@ async fn changes(member: usize, url: &str, observations: &Observations) -> Resul
         if response.created {
             stream.final_revision = response.header.as_ref().map(|header| header.revision);
         } else {
-            stream.deliveries.push(wire::delivery(observations.now_ns(), response));
+            stream.deliveries.push(Delivery::new(observations.now_ns(), response));
         }
     }
 

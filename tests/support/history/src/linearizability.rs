@@ -11,11 +11,13 @@
 mod rejections;
 
 use crate::Nanos;
-use crate::messages::{KeyValue, Reply, ReplyBody, Request};
 use crate::model::Model;
 use crate::operations::{History, Operation, Outcome};
 use crate::streams::Stream;
 use crate::violation::{Guarantee, Violation};
+use bytes::Bytes;
+use detcd_proto::mvccpb::KeyValue;
+use kv_model::calls::{Request, Response};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -141,9 +143,9 @@ struct Replay<'a> {
     /// Writes with an unknown outcome, in call order.
     unknown: Vec<usize>,
     /// The key versions seen in responses, keyed by the revision that created them.
-    observed: BTreeMap<i64, Vec<&'a KeyValue>>,
+    observed: BTreeMap<i64, Vec<KeyValue>>,
     /// The deletions seen by watchers.
-    deleted: BTreeMap<i64, Vec<&'a str>>,
+    deleted: BTreeMap<i64, Vec<&'a Bytes>>,
     /// Which write of unknown outcome explains which revision.
     filled: BTreeMap<i64, usize>,
     /// The earliest return of an operation at or after each revision.
@@ -179,7 +181,7 @@ impl<'a> Replay<'a> {
         for (i, operation) in operations.iter().enumerate() {
             match &operation.outcome {
                 Outcome::Done(reply) => replay.add_acknowledged(i, reply)?,
-                Outcome::Unknown(_) if operation.request.may_write() => replay.unknown.push(i),
+                Outcome::Unknown(_) if operation.may_write() => replay.unknown.push(i),
                 Outcome::Unknown(_) | Outcome::Rejected(_) | Outcome::Failed(_) => {}
             }
         }
@@ -190,15 +192,15 @@ impl<'a> Replay<'a> {
     }
 
     /// Records an acknowledged operation under its revision, as a write or as a read.
-    fn add_acknowledged(&mut self, i: usize, reply: &'a Reply) -> Result<(), Violation> {
-        let revision = reply.revision;
+    fn add_acknowledged(&mut self, i: usize, reply: &Response) -> Result<(), Violation> {
+        let revision = reply.revision();
         if revision < 1 {
             return Err(self.violation(i, "a response has no revision"));
         }
         self.highest = self.highest.max(revision);
         self.observe_versions(i, reply)?;
 
-        if !reply.body.wrote() {
+        if !reply.wrote() {
             return self.add_read(i, revision);
         }
         if let Some(other) = self.writes.insert(revision, i) {
@@ -211,21 +213,19 @@ impl<'a> Replay<'a> {
     }
 
     /// Records the versions that a response shows. None may be newer than its header.
-    fn observe_versions(&mut self, i: usize, reply: &'a Reply) -> Result<(), Violation> {
-        let mut beyond = None;
-        reply.body.each_kv(&mut |kv| {
-            let seen = self.observed.entry(kv.mod_revision).or_default();
+    fn observe_versions(&mut self, i: usize, reply: &Response) -> Result<(), Violation> {
+        for kv in reply.key_values() {
+            let revision = kv.mod_revision;
+            if revision > reply.revision() {
+                let text =
+                    format!("shows revision {revision} under a header of {}", reply.revision());
+                return Err(self.violation(i, &text));
+            }
+
+            let seen = self.observed.entry(revision).or_default();
             if seen.len() < OBSERVED_PER_REVISION_MAX {
                 seen.push(kv);
             }
-            if kv.mod_revision > reply.revision {
-                beyond = Some(kv.mod_revision);
-            }
-        });
-
-        if let Some(beyond) = beyond {
-            let text = format!("shows revision {beyond} under a header of {}", reply.revision);
-            return Err(self.violation(i, &text));
         }
         Ok(())
     }
@@ -260,7 +260,7 @@ impl<'a> Replay<'a> {
                 continue;
             }
             match &event.kv {
-                Some(kv) => self.observed.entry(event.revision).or_default().push(kv),
+                Some(kv) => self.observed.entry(event.revision).or_default().push(kv.clone()),
                 None => self.deleted.entry(event.revision).or_default().push(&event.key),
             }
         }
@@ -428,7 +428,7 @@ impl<'a> Replay<'a> {
         for key in self.deleted.get(&revision).into_iter().flatten() {
             if !self.model.deletes(key, revision) {
                 let text =
-                    format!("a watcher saw {key} deleted at {revision}, which no write explains");
+                    format!("a watcher saw {key:?} deleted at {revision}, which no write explains");
                 return Err(Violation::new(Guarantee::Linearizability, None, text));
             }
         }
@@ -437,8 +437,8 @@ impl<'a> Replay<'a> {
 
     fn replay_write(&mut self, revision: i64, i: usize) -> Result<(), Violation> {
         let expected = self.model.apply(&self.operations[i].request);
-        self.expect(i, &expected.body)?;
-        if expected.revision != revision {
+        self.expect(i, &expected)?;
+        if expected.revision() != revision {
             return Err(self.violation(i, "the model writes nothing here"));
         }
 
@@ -455,16 +455,17 @@ impl<'a> Replay<'a> {
                 self.model.undo_to(revision);
                 return Err(self.violation(i, "the model would have written here"));
             }
-            self.expect(i, &expected.body)?;
+            self.expect(i, &expected)?;
         }
         Ok(())
     }
 
-    fn expect(&self, i: usize, expected: &ReplyBody) -> Result<(), Violation> {
+    /// Ignores headers, because a historical read is replayed at the revision that it read.
+    fn expect(&self, i: usize, expected: &Response) -> Result<(), Violation> {
         let Outcome::Done(reply) = &self.operations[i].outcome else {
             unreachable!("only acknowledged operations are compared");
         };
-        if reply.body == *expected {
+        if without_headers(reply) == without_headers(expected) {
             return Ok(());
         }
         Err(self.violation(i, &format!("the model answers {expected:?}")))
@@ -476,8 +477,7 @@ impl<'a> Replay<'a> {
         let mut returns = Vec::new();
         for (i, operation) in self.operations.iter().enumerate() {
             let Outcome::Done(reply) = &operation.outcome else { continue };
-            let place =
-                Place { revision: reply.revision, is_read: !reply.body.wrote(), operation: i };
+            let place = Place { revision: reply.revision(), is_read: !reply.wrote(), operation: i };
             returns.push(Moment { at: operation.returned_at, place });
 
             // A serializable read may see an older state, but none from the future.
@@ -522,6 +522,12 @@ impl<'a> Replay<'a> {
         let text = format!("{}: {text}", describe(i, operation));
         Violation::new(Guarantee::Linearizability, Some(operation.returned_at), text)
     }
+}
+
+fn without_headers(response: &Response) -> Response {
+    let mut response = response.clone();
+    response.edit_headers(|header| *header = None);
+    response
 }
 
 fn describe(i: usize, operation: &Operation) -> String {

@@ -1,11 +1,13 @@
 //! A sequential model of the KV service that behaves like a single fault-free member.
 //!
-//! The semantics come from `kv_model`. This module adapts it to the types of a history.
+//! The semantics come from `kv_model`. This module adds the revision of each response.
 
-use crate::messages::{KeyValue, Range, Reply, ReplyBody, Request, Span, WatchEvent};
-use crate::wire;
-use detcd_proto::etcdserverpb::RangeRequest;
+use crate::streams::{Span, WatchEvent};
+use bytes::Bytes;
+use detcd_proto::etcdserverpb::{RangeRequest, ResponseHeader};
+use detcd_proto::mvccpb::KeyValue;
 use kv_model::Keys;
+use kv_model::calls::{Request, Response, as_op};
 
 /// The store, at every revision from 1 (empty) to the newest.
 #[derive(Clone, Debug, Default)]
@@ -19,31 +21,36 @@ impl Model {
     }
 
     /// The key at revision `at`.
-    pub(crate) fn get(&self, key: &str, at: i64) -> Option<KeyValue> {
-        self.keys.live(&wire::bytes(key), &[], at).pop().map(wire::key_value)
+    pub(crate) fn get(&self, key: &Bytes, at: i64) -> Option<KeyValue> {
+        self.keys.live(key, &[], at).pop()
     }
 
     /// Executes `request` and returns the response.
-    pub(crate) fn apply(&mut self, request: &Request) -> Reply {
-        let response = self.keys.execute(&wire::request(request), self.revision());
-        Reply { revision: self.revision(), body: wire::body(response) }
+    pub(crate) fn apply(&mut self, request: &Request) -> Response {
+        let op = as_op(request).expect("a history contains only KV requests");
+        let mut response = Response::from(self.keys.execute(&op, self.revision()));
+        *response.header() =
+            Some(ResponseHeader { revision: self.revision(), ..Default::default() });
+        response
     }
 
-    /// The response to a read at revision `at`.
-    pub(crate) fn range_at(&self, range: &Range, at: i64) -> ReplyBody {
-        let request = RangeRequest { revision: at, ..wire::range(range) };
-        wire::range_reply(self.keys.range(&request, at)).body
+    /// The response of a member that has applied only the revisions up to `revision`.
+    pub(crate) fn range_at(&self, range: &RangeRequest, revision: i64) -> Response {
+        let mut response = self.keys.range(range, revision);
+        response.header = Some(ResponseHeader { revision, ..Default::default() });
+        Response::Range(response)
     }
 
     /// The changes to `span` at `revision`, in write order, as watchers receive them.
     pub(crate) fn changes(&self, revision: i64, span: &Span) -> Vec<WatchEvent> {
-        let events = self.keys.events_at(revision).iter().cloned().map(wire::event);
-        events.filter(|event| span.contains(&event.key)).collect()
+        let events = self.keys.events_at(revision).iter().cloned().map(WatchEvent::from);
+        events.filter(|event| kv_model::contains(&span.key, &span.end, &event.key)).collect()
     }
 
     /// Whether revision `revision` deleted `key`.
-    pub(crate) fn deletes(&self, key: &str, revision: i64) -> bool {
-        self.changes(revision, &Span::one(key)).last().is_some_and(|event| event.kv.is_none())
+    pub(crate) fn deletes(&self, key: &Bytes, revision: i64) -> bool {
+        let span = Span { key: key.clone(), end: Bytes::new() };
+        self.changes(revision, &span).last().is_some_and(|event| event.kv.is_none())
     }
 
     /// Rolls the model back to `revision`.
@@ -56,39 +63,54 @@ impl Model {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::messages::{Compare, Delete, Operand, Put, Relation, Txn};
+    use detcd_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
+    use detcd_proto::etcdserverpb::range_request::SortOrder;
+    use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+    use kv_model::generator::{BasicGenerator, Weights};
+    use kv_model::requests::{compare, get, get_all, txn};
+    use std::collections::BTreeSet;
 
-    const NEWEST: i64 = i64::MAX;
-
-    fn put(key: &str, value: &str) -> Request {
-        Request::Put(Put { prev_kv: true, ..Put::of(key, value) })
+    fn put(key: &'static str, value: &'static str) -> Request {
+        let put = PutRequest { key: key.into(), value: value.into(), ..Default::default() };
+        Request::Put(PutRequest { prev_kv: true, ..put })
     }
 
-    fn keys(body: &ReplyBody) -> Vec<String> {
-        let mut keys = Vec::new();
-        body.each_kv(&mut |kv| keys.push(format!("{}={}", kv.key, kv.value)));
-        keys
+    fn range(key: &'static str, end: &'static str) -> RangeRequest {
+        RangeRequest { key: key.into(), range_end: end.into(), ..Default::default() }
+    }
+
+    fn keys(response: &Response) -> String {
+        let pairs = response.key_values().into_iter();
+        let pairs =
+            pairs.map(|kv| format!("{}={}", kv.key.escape_ascii(), kv.value.escape_ascii()));
+        Vec::from_iter(pairs).join(" ")
+    }
+
+    fn has_succeeded(response: &Response) -> bool {
+        matches!(response, Response::Txn(txn) if txn.succeeded)
     }
 
     #[test]
     fn versions_and_revisions_follow_the_generations_of_a_key() {
         let mut model = Model::default();
-        assert_eq!(model.apply(&put("a", "1")).revision, 2);
-        let second = model.apply(&put("a", "2"));
-        assert_eq!(keys(&second.body), ["a=1"]);
+        assert_eq!(model.apply(&put("a", "1")).revision(), 2);
+        assert_eq!(keys(&model.apply(&put("a", "2"))), "a=1");
 
-        let gone = model.apply(&Request::Delete(Delete { span: Span::one("a"), prev_kv: true }));
-        assert_eq!((gone.revision, keys(&gone.body)), (4, vec!["a=2".to_string()]));
+        let delete = DeleteRangeRequest { key: "a".into(), prev_kv: true, ..Default::default() };
+        let delete = Request::DeleteRange(delete);
+        let gone = model.apply(&delete);
+        assert_eq!((gone.revision(), keys(&gone).as_str()), (4, "a=2"));
 
-        let none = model.apply(&Request::Delete(Delete { span: Span::one("a"), prev_kv: true }));
-        assert_eq!((none.revision, none.body.wrote()), (4, false));
+        let none = model.apply(&delete);
+        assert_eq!((none.revision(), none.wrote()), (4, false));
 
         model.apply(&put("a", "3"));
-        let kv = model.get("a", 5).expect("written at 5");
+        let key = Bytes::from("a");
+        let kv = model.get(&key, 5).expect("written at 5");
         assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (5, 5, 1));
-        let kv = model.get("a", 3).expect("written at 3");
+        let kv = model.get(&key, 3).expect("written at 3");
         assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (2, 3, 2));
-        assert_eq!(model.get("a", 4), None);
+        assert_eq!(model.get(&key, 4), None);
     }
 
     #[test]
@@ -98,52 +120,67 @@ mod tests {
             model.apply(&put(k, k));
         }
 
-        let read = |span: Span| keys(&model.range_at(&Range::of(span), NEWEST)).join(" ");
-        assert_eq!(read(Span::one("b")), "b=b");
-        assert_eq!(read(Span::one("bb")), "");
-        assert_eq!(read(Span { key: "b".into(), end: "d".into() }), "b=b c=c");
-        assert_eq!(read(Span { key: "c".into(), end: "\0".into() }), "c=c d=d");
-        assert_eq!(read(Span::all()), "a=a b=b c=c d=d");
+        let read = |key, end| keys(&model.range_at(&range(key, end), model.revision()));
+        assert_eq!(read("b", ""), "b=b");
+        assert_eq!(read("bb", ""), "");
+        assert_eq!(read("b", "d"), "b=b c=c");
+        assert_eq!(read("c", "\0"), "c=c d=d");
+        assert_eq!(read("\0", "\0"), "a=a b=b c=c d=d");
 
-        let limited = Range { limit: 1, descending: true, ..Range::of(Span::all()) };
-        let ReplyBody::Range { kvs, count, more } = model.range_at(&limited, 4) else { panic!() };
-        assert_eq!((kvs[0].key.as_str(), kvs.len(), count, more), ("c", 1, 3, true));
+        let sort_order = SortOrder::Descend.into();
+        let limited =
+            model.range_at(&RangeRequest { limit: 1, sort_order, ..range("\0", "\0") }, 4);
+        assert_eq!(keys(&limited), "c=c");
+        assert!(matches!(limited, Response::Range(range) if range.count == 3 && range.more));
     }
 
     #[test]
     fn transaction_uses_one_revision_and_is_undone_atomically() {
         let mut model = Model::default();
         model.apply(&put("a", "1"));
-        let txn = Request::Txn(Txn {
-            compares: vec![Compare {
-                key: "a".into(),
-                relation: Relation::Equal,
-                operand: Operand::Mod(2),
-            }],
-            success: vec![put("b", "x"), put("c", "y"), Request::Range(Range::of(Span::all()))],
-            failure: vec![Request::Range(Range::of(Span::one("a")))],
-        });
+        let unchanged = compare("a", CompareResult::Equal, TargetUnion::ModRevision(2));
+        let swap = txn(vec![unchanged], &[put("b", "x"), put("c", "y"), get_all()], &[get("a")]);
 
-        let reply = model.apply(&txn);
-        assert_eq!(reply.revision, 3);
-        let ReplyBody::Txn { succeeded: true, responses } = &reply.body else {
-            panic!("{reply:?}")
-        };
-        assert_eq!(keys(&responses[2]), ["a=1", "b=x", "c=y"]);
+        let response = model.apply(&swap);
+        assert!(has_succeeded(&response));
+        assert_eq!((response.revision(), keys(&response).as_str()), (3, "a=1 b=x c=y"));
 
         model.apply(&put("a", "2"));
-        let ReplyBody::Txn { succeeded: false, .. } = model.apply(&txn).body else { panic!() };
+        assert!(!has_succeeded(&model.apply(&swap)));
 
         model.undo_to(2);
-        assert_eq!(keys(&model.range_at(&Range::of(Span::all()), NEWEST)), ["a=1"]);
+        assert_eq!(keys(&model.apply(&get_all())), "a=1");
 
-        let absent = Compare {
-            key: "zz".into(),
-            relation: Relation::NotEqual,
-            operand: Operand::Value("v".into()),
-        };
-        let txn = Request::Txn(Txn { compares: vec![absent], success: vec![], failure: vec![] });
-        let ReplyBody::Txn { succeeded, .. } = model.apply(&txn).body else { panic!() };
-        assert!(!succeeded, "comparing the value of an absent key never holds");
+        let absent = compare("zz", CompareResult::NotEqual, TargetUnion::Value("v".into()));
+        let response = model.apply(&txn(vec![absent], &[], &[]));
+        assert!(!has_succeeded(&response), "comparing the value of an absent key never holds");
+    }
+
+    #[test]
+    fn generated_values_are_unique_and_compare_and_swap_has_both_outcomes() {
+        let weights =
+            Weights { put: 4, get: 4, range: 1, delete: 1, transaction: 4, ..Weights::default() };
+        let mut model = Model::default();
+        let mut clients =
+            [0, 1, 2].map(|client| BasicGenerator::new(3, client, 6, weights.clone()));
+
+        let mut values = BTreeSet::new();
+        let mut succeeded = 0;
+        let mut failed = 0;
+        for round in 0..3000 {
+            let client = &mut clients[round % 3];
+            let request = client.request();
+            let response = model.apply(&request);
+            client.learn(&request, &response);
+
+            match &request {
+                Request::Put(put) => assert!(values.insert(put.value.clone()), "{put:?}"),
+                Request::Txn(txn) if txn.compare.is_empty() => {}
+                Request::Txn(_) if has_succeeded(&response) => succeeded += 1,
+                Request::Txn(_) => failed += 1,
+                _ => {}
+            }
+        }
+        assert!(succeeded > 50 && failed > 20, "{succeeded} succeeded, {failed} failed");
     }
 }

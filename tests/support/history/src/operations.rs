@@ -1,15 +1,19 @@
 //! The history of a run: every client operation with its call and return times.
 
 use crate::Nanos;
-use crate::messages::{Reply, Request};
 use crate::streams::Stream;
+use detcd_proto::etcdserverpb::request_op::Request as Op;
+use detcd_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+use kv_model::calls::{Request, Response};
+use kv_model::generator::NO_LEASE;
 use std::collections::BTreeSet;
+use tonic::Status;
 
 /// The outcome of an operation, as far as its client can know.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
     /// The request was acknowledged.
-    Done(Reply),
+    Done(Response),
     /// The server rejected the request based on its contents and the current state. It had no
     /// effect.
     Rejected(Rejection),
@@ -17,6 +21,34 @@ pub enum Outcome {
     Failed(String),
     /// The request may have taken effect, may do so later, or may never.
     Unknown(String),
+}
+
+impl Outcome {
+    /// Classifies an RPC error from the client's point of view. A request counts as failed only if
+    /// it was definitely never proposed; otherwise its outcome is unknown.
+    pub fn of_error(status: &Status) -> Outcome {
+        let message = status.message();
+
+        // Transport errors are excluded, since a request may arrive before its connection fails.
+        let never_sent = [
+            "etcdserver: no leader",
+            "etcdserver: too many requests",
+            "etcdserver: corrupt cluster",
+            "etcdserver: this member does not serve clients now",
+            "etcdserver: mvcc: database space exceeded",
+        ];
+        if message.contains("has been compacted") {
+            Outcome::Rejected(Rejection::Compacted)
+        } else if message.contains("is a future revision") {
+            Outcome::Rejected(Rejection::FutureRevision)
+        } else if message == "etcdserver: requested lease not found" {
+            Outcome::Rejected(Rejection::LeaseNotFound)
+        } else if never_sent.contains(&message) {
+            Outcome::Failed(message.to_string())
+        } else {
+            Outcome::Unknown(format!("{:?} {message}", status.code()))
+        }
+    }
 }
 
 /// A rejection reason that the checker can verify.
@@ -28,7 +60,7 @@ pub enum Rejection {
 }
 
 /// A single client request and its outcome.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Operation {
     /// The client ID.
     pub client: u64,
@@ -43,6 +75,41 @@ pub struct Operation {
     pub returned_at: Nanos,
     /// The outcome observed by the client.
     pub outcome: Outcome,
+}
+
+impl Operation {
+    /// Whether the request could create a revision. A put with a nonexistent lease is rejected,
+    /// along with any enclosing transaction.
+    pub fn may_write(&self) -> bool {
+        match &self.request {
+            Request::Put(put) => put.lease != NO_LEASE,
+            Request::DeleteRange(_) => true,
+            Request::Txn(txn) if writes_twice(txn) => false,
+            Request::Txn(txn) if puts(txn).any(|put| put.lease == NO_LEASE) => false,
+            Request::Txn(txn) => {
+                let mut all = ops(&txn.success).chain(ops(&txn.failure));
+                all.any(|op| !matches!(op, Op::RequestRange(_)))
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Whether the success branch both puts and deletes a key, which is always rejected.
+pub(crate) fn writes_twice(txn: &TxnRequest) -> bool {
+    ops(&txn.success).any(|op| {
+        let Op::RequestDeleteRange(delete) = op else { return false };
+        puts(txn).any(|put| kv_model::contains(&delete.key, &delete.range_end, &put.key))
+    })
+}
+
+/// The puts of the success branch.
+fn puts(txn: &TxnRequest) -> impl Iterator<Item = &PutRequest> {
+    ops(&txn.success).filter_map(|op| if let Op::RequestPut(put) = op { Some(put) } else { None })
+}
+
+pub(crate) fn ops(branch: &[RequestOp]) -> impl Iterator<Item = &Op> {
+    branch.iter().filter_map(|op| op.request.as_ref())
 }
 
 /// Everything that clients saw in a run.
@@ -75,9 +142,9 @@ impl History {
         let mut highest = 1;
         for operation in &self.operations {
             if let Outcome::Done(reply) = &operation.outcome {
-                highest = highest.max(reply.revision);
-                if reply.body.wrote() {
-                    explained.insert(reply.revision);
+                highest = highest.max(reply.revision());
+                if reply.wrote() {
+                    explained.insert(reply.revision());
                 }
             }
         }

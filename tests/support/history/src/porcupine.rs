@@ -4,13 +4,14 @@
 
 use crate::Nanos;
 use crate::linearizability::{self, Verdict};
-use crate::messages::{Range, Reply, ReplyBody, Request};
 use crate::model::Model;
 use crate::operations::{History, Operation, Outcome};
+use detcd_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use kv_model::calls::{Request, Response};
+use kv_model::porcupine;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use serde_json::{Value, json};
 use std::path::Path;
 use std::{fs, io};
 
@@ -34,36 +35,36 @@ pub fn write(dir: &Path, name: &str, history: &History, seed: u64) -> io::Result
 }
 
 fn save(dir: &Path, name: &str, verdict: &str, history: &History) -> io::Result<()> {
-    let operations: Vec<Value> = history.operations.iter().filter_map(operation).collect();
-    let text = json!({ "verdict": verdict, "operations": operations }).to_string();
+    let operations = Vec::from_iter(history.operations.iter().filter_map(operation));
+    let text = porcupine::to_json(verdict, &operations);
     let path = dir.join(format!("{name}.json"));
     fs::write(&path, text)
         .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
 }
 
 /// Converts an operation, if it is a write or a linearizable read of the newest state.
-fn operation(operation: &Operation) -> Option<Value> {
+fn operation(operation: &Operation) -> Option<porcupine::Operation<'_>> {
     if let Request::Range(range) = &operation.request
         && !reads_newest_state(range)
     {
         return None;
     }
 
-    let reply = match &operation.outcome {
+    let response = match &operation.outcome {
         Outcome::Done(reply) => Some(reply),
-        Outcome::Unknown(_) if operation.request.may_write() => None,
+        Outcome::Unknown(_) if operation.may_write() => None,
         Outcome::Unknown(_) | Outcome::Rejected(_) | Outcome::Failed(_) => return None,
     };
-    Some(json!({
-        "client": operation.client,
-        "called": operation.called_at,
-        "returned": operation.returned_at,
-        "request": operation.request,
-        "reply": reply,
-    }))
+    Some(porcupine::Operation {
+        client: operation.client,
+        called_at: operation.called_at,
+        returned_at: operation.returned_at,
+        request: &operation.request,
+        response,
+    })
 }
 
-fn reads_newest_state(range: &Range) -> bool {
+fn reads_newest_state(range: &RangeRequest) -> bool {
     !range.serializable && range.revision == 0
 }
 
@@ -103,24 +104,27 @@ fn falsify(history: &History, model: &Model, seed: u64) -> Option<History> {
 
 /// A response that lacks the last write acknowledged before `called_at`. `None` without such a
 /// write.
-fn stale_reply(history: &History, model: &Model, range: &Range, called_at: Nanos) -> Option<Reply> {
+fn stale_reply(
+    history: &History,
+    model: &Model,
+    range: &RangeRequest,
+    called_at: Nanos,
+) -> Option<Response> {
     let earlier = history.operations.iter().filter(|operation| operation.returned_at < called_at);
     let written = earlier.filter_map(|operation| match &operation.outcome {
-        Outcome::Done(reply) if reply.body.wrote() => Some(reply.revision),
+        Outcome::Done(reply) if reply.wrote() => Some(reply.revision()),
         _ => None,
     });
 
     let revision = written.max()? - 1;
-    Some(Reply { revision, body: model.range_at(range, revision) })
+    Some(model.range_at(range, revision))
 }
 
 /// Returns the read response with its keys removed, or `None` if it was already empty.
-fn without_keys(reply: &Reply) -> Option<Reply> {
-    let ReplyBody::Range { kvs, .. } = &reply.body else { return None };
-    if kvs.is_empty() {
+fn without_keys(reply: &Response) -> Option<Response> {
+    let Response::Range(range) = reply else { return None };
+    if range.kvs.is_empty() {
         return None;
     }
-
-    let body = ReplyBody::Range { kvs: Vec::new(), count: 0, more: false };
-    Some(Reply { revision: reply.revision, body })
+    Some(Response::Range(RangeResponse { header: range.header, ..Default::default() }))
 }

@@ -3,9 +3,10 @@
 //! the two can be cross-checked.
 
 use crate::Nanos;
-use crate::messages::{Range, Request, Span};
 use crate::model::Model;
 use crate::operations::{Operation, Outcome};
+use kv_model::calls::Request;
+use kv_model::requests;
 use std::collections::BTreeSet;
 
 /// What the search found.
@@ -49,7 +50,7 @@ fn participates(operation: &Operation) -> bool {
     match (&operation.outcome, &operation.request) {
         (Outcome::Done(_), Request::Range(range)) => !range.serializable,
         (Outcome::Done(_), _) => true,
-        (Outcome::Unknown(_), request) => request.may_write(),
+        (Outcome::Unknown(_), _) => operation.may_write(),
         (Outcome::Rejected(_) | Outcome::Failed(_), _) => false,
     }
 }
@@ -61,7 +62,7 @@ impl Search<'_> {
             return Some(true);
         }
 
-        let state = format!("{:?}", model.range_at(&Range::of(Span::all()), model.revision()));
+        let state = format!("{:?}", model.clone().apply(&requests::get_all()).key_values());
         if !self.seen.insert((self.done.clone(), state)) {
             return Some(false);
         }
@@ -105,8 +106,8 @@ impl Search<'_> {
 mod tests {
     use super::*;
     use crate::linearizability;
-    use crate::messages::{Delete, Put};
     use crate::operations::History;
+    use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom;
     use rand::{Rng, SeedableRng};
@@ -118,12 +119,18 @@ mod tests {
         for n in 0..rng.random_range(3..=9) {
             let key = *["a", "b"].choose(rng).unwrap();
             let request = match rng.random_range(0..4) {
-                0 | 1 => Request::Put(Put {
+                0 | 1 => Request::Put(PutRequest {
                     prev_kv: rng.random_bool(0.3),
-                    ..Put::of(key, format!("v{n}"))
+                    key: key.into(),
+                    value: format!("v{n}").into(),
+                    ..Default::default()
                 }),
-                2 => Request::Delete(Delete { span: Span::one(key), prev_kv: true }),
-                _ => Request::Range(Range::of(Span::all())),
+                2 => Request::DeleteRange(DeleteRangeRequest {
+                    key: key.into(),
+                    prev_kv: true,
+                    ..Default::default()
+                }),
+                _ => requests::get_all(),
             };
             effects.push((100 + rng.random_range(0..100), n, request));
         }

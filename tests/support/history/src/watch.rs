@@ -15,9 +15,8 @@
 //! | PrevKv | includes the previous version of its key |
 
 use crate::Nanos;
-use crate::messages::WatchEvent;
 use crate::model::Model;
-use crate::streams::Stream;
+use crate::streams::{Stream, WatchEvent};
 use crate::violation::{Guarantee, Violation};
 use std::collections::BTreeSet;
 
@@ -44,7 +43,7 @@ fn broken(stream: &Stream, guarantee: Guarantee, at: Option<Nanos>, text: &str) 
 /// Runs the checks that need no model: ordering, duplicates, split revisions, and events already
 /// covered by a progress notification.
 fn check_order(stream: &Stream) -> Result<(), Violation> {
-    let mut seen: BTreeSet<(i64, &str)> = BTreeSet::new();
+    let mut seen: BTreeSet<(i64, &[u8])> = BTreeSet::new();
     let mut reached = 0;
     let mut promised = stream.start - 1;
 
@@ -172,8 +171,8 @@ fn is_same_change(one: &WatchEvent, other: &WatchEvent) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::messages::{Delete, Put, Request, Span, Txn};
-    use crate::streams::Delivery;
+    use crate::streams::{Delivery, Span};
+    use kv_model::requests::{delete, put, txn};
 
     // The positions of the deliveries in `valid_stream`.
     const FIRST_PUT: usize = 0;
@@ -182,18 +181,14 @@ mod tests {
     const PROGRESS: usize = 3;
     const LAST_PUT: usize = 4;
 
-    fn put(key: &str, value: &str) -> Request {
-        Request::Put(Put::of(key, value))
-    }
-
     fn five_writes() -> Model {
         let mut model = Model::default();
-        model.apply(&put("a", "1"));
-        model.apply(&put("z", "2"));
-        let success = vec![put("a", "3"), put("b", "4")];
-        model.apply(&Request::Txn(Txn { compares: vec![], success, failure: vec![] }));
-        model.apply(&Request::Delete(Delete { span: Span::one("a"), prev_kv: false }));
-        model.apply(&put("b", "5"));
+        model.apply(&put("a", "1".into()));
+        model.apply(&put("z", "2".into()));
+        let success = [put("a", "3".into()), put("b", "4".into())];
+        model.apply(&txn(Vec::new(), &success, &[]));
+        model.apply(&delete("a"));
+        model.apply(&put("b", "5".into()));
         model
     }
 

@@ -7,6 +7,7 @@
 //! | [`summary`] | one-line descriptions of requests |
 //! | [`Keys`] | the reference model of etcd's KV semantics |
 //! | [`generator`] | random requests |
+//! | [`porcupine`] | exports calls for an independent checker |
 
 // This crate is internal to the simulator and tests, so obvious items need no docs.
 #![allow(missing_docs)]
@@ -14,7 +15,9 @@
 pub mod calls;
 pub mod generator;
 mod keys;
+pub mod porcupine;
 pub mod requests;
+mod responses;
 pub mod summary;
 
 pub use keys::{Keys, Revisions, contains, revision_of};

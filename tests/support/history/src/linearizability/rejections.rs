@@ -1,9 +1,10 @@
 //! Checks that every rejection was justified and that no invalid request succeeded.
 
 use super::{Replay, describe};
-use crate::messages::Request;
-use crate::operations::{Operation, Outcome, Rejection};
+use crate::operations::{Operation, Outcome, Rejection, ops, writes_twice};
 use crate::violation::Violation;
+use detcd_proto::etcdserverpb::request_op::Request as Op;
+use kv_model::calls::Request;
 
 impl Replay<'_> {
     /// Checks that every rejection is justified. A revision counts as future only if no client has
@@ -12,8 +13,8 @@ impl Replay<'_> {
         for (i, operation) in self.operations.iter().enumerate() {
             let rpc = match &operation.request {
                 Request::Range(range) => range.revision,
-                Request::Txn(txn) => txn.success.iter().map(old_revision).max().unwrap_or(0),
-                Request::Put(_) | Request::Delete(_) => 0,
+                Request::Txn(txn) => ops(&txn.success).map(old_revision).max().unwrap_or(0),
+                _ => 0,
             };
 
             match operation.outcome {
@@ -26,7 +27,7 @@ impl Replay<'_> {
                         return Err(self.violation(i, &text));
                     }
                 }
-                Outcome::Done(_) if writes_twice(&operation.request) => {
+                Outcome::Done(_) if is_invalid(&operation.request) => {
                     return Err(self.violation(i, "done although it writes a key twice"));
                 }
                 // The only lease that requests ever use does not exist.
@@ -46,7 +47,7 @@ impl Replay<'_> {
         }
 
         let has_seen = |o: &Operation| match &o.outcome {
-            Outcome::Done(reply) => o.returned_at < by.called_at && reply.revision >= revision,
+            Outcome::Done(reply) => o.returned_at < by.called_at && reply.revision() >= revision,
             Outcome::Rejected(_) | Outcome::Failed(_) | Outcome::Unknown(_) => false,
         };
         self.operations.iter().position(has_seen)
@@ -54,13 +55,10 @@ impl Replay<'_> {
 }
 
 /// The revision at which an operation of a transaction reads; 0 for the newest.
-fn old_revision(operation: &Request) -> i64 {
-    match operation {
-        Request::Range(range) => range.revision,
-        Request::Put(_) | Request::Delete(_) | Request::Txn(_) => 0,
-    }
+fn old_revision(op: &Op) -> i64 {
+    if let Op::RequestRange(range) = op { range.revision } else { 0 }
 }
 
-fn writes_twice(request: &Request) -> bool {
-    matches!(request, Request::Txn(txn) if txn.writes_twice())
+fn is_invalid(request: &Request) -> bool {
+    matches!(request, Request::Txn(txn) if writes_twice(txn))
 }

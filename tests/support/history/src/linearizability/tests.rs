@@ -1,9 +1,11 @@
 //! Tests the checker against valid and falsified histories.
 
 use super::*;
-use crate::messages::{Compare, Delete, Operand, Put, Range, Relation, Span, Txn, WatchEvent};
 use crate::operations::Rejection;
-use crate::streams::Delivery;
+use crate::streams::{Delivery, Span, WatchEvent};
+use detcd_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
+use detcd_proto::etcdserverpb::{PutResponse, RangeRequest, ResponseHeader};
+use kv_model::requests::{self, delete, get, get_all};
 
 /// Builds a history by running each operation against a model, so every response is correct until a
 /// test falsifies it.
@@ -45,7 +47,7 @@ impl HistoryBuilder {
         self.history.operations.len() - 1
     }
 
-    fn reply(&mut self, i: usize) -> &mut Reply {
+    fn reply(&mut self, i: usize) -> &mut Response {
         match &mut self.history.operations[i].outcome {
             Outcome::Done(reply) => reply,
             other => panic!("{other:?}"),
@@ -62,16 +64,12 @@ impl HistoryBuilder {
     }
 }
 
-fn put(key: &str, value: &str) -> Request {
-    Request::Put(Put::of(key, value))
+fn put(key: &str, value: &'static str) -> Request {
+    requests::put(key.to_string(), value.into())
 }
 
-fn get(key: &str) -> Request {
-    Request::Range(Range::of(Span::one(key)))
-}
-
-fn delete(key: &str) -> Request {
-    Request::Delete(Delete { span: Span::one(key), prev_kv: false })
+fn header(revision: i64) -> Option<ResponseHeader> {
+    Some(ResponseHeader { revision, ..Default::default() })
 }
 
 #[test]
@@ -99,7 +97,7 @@ fn final_write_seen_only_by_a_watcher_is_accepted() {
     builder.unknown(put("a", "2"), /* applied */ false);
     builder.unknown(put("b", "3"), /* applied */ true);
 
-    let kv = builder.model.get("b", 3).unwrap();
+    let kv = builder.model.get(&"b".into(), 3).unwrap();
     let event = WatchEvent { key: "b".into(), revision: 3, kv: Some(kv), prev: None };
     let delivery = Delivery { at: 99, events: vec![event], progress: None };
     let stream = Stream {
@@ -193,18 +191,18 @@ fn applying_a_rejected_write_is_a_violation() {
 
 #[test]
 fn falsified_responses_are_rejected() {
-    let falsify = |change: &dyn Fn(&mut Reply)| {
+    let falsify = |change: &dyn Fn(&mut Response)| {
         let mut builder = HistoryBuilder::new();
         builder.acknowledged(put("a", "1"));
         builder.acknowledged(put("b", "2"));
-        let read = builder.acknowledged(Request::Range(Range::of(Span::all())));
+        let read = builder.acknowledged(get_all());
         builder.acknowledged(put("c", "3"));
         change(builder.reply(read));
         assert!(check(&builder.history).is_err());
     };
     let in_kvs = |change: &'static dyn Fn(&mut Vec<KeyValue>)| {
-        move |reply: &mut Reply| match &mut reply.body {
-            ReplyBody::Range { kvs, .. } => change(kvs),
+        move |reply: &mut Response| match reply {
+            Response::Range(range) => change(&mut range.kvs),
             other => panic!("{other:?}"),
         }
     };
@@ -214,13 +212,13 @@ fn falsified_responses_are_rejected() {
     falsify(&in_kvs(&|kvs| kvs[0].value = "9".into()));
     falsify(&in_kvs(&|kvs| kvs[0].version += 1));
     falsify(&in_kvs(&|kvs| kvs[1].mod_revision -= 1));
-    falsify(&|reply| reply.revision -= 1);
-    falsify(&|reply| reply.revision += 1);
-    falsify(&|reply| reply.revision = 0);
+    falsify(&|reply| *reply.header() = header(reply.revision() - 1));
+    falsify(&|reply| *reply.header() = header(reply.revision() + 1));
+    falsify(&|reply| *reply.header() = None);
 }
 
 fn get_at(revision: i64) -> Request {
-    Request::Range(Range { revision, ..Range::of(Span::one("a")) })
+    Request::Range(RangeRequest { key: "a".into(), revision, ..Default::default() })
 }
 
 #[test]
@@ -285,12 +283,13 @@ fn settling_a_history_keeps_the_writes_that_took_effect() {
     let taken = builder.unknown(put("a", "1"), /* applied */ true);
     builder.unknown(put("a", "2"), /* applied */ false);
     builder.unknown(put("b", "3"), /* applied */ true);
-    builder.acknowledged(Request::Range(Range::of(Span::all())));
+    builder.acknowledged(get_all());
 
     let settled = settle(&builder.history).unwrap().unwrap();
     let outcomes: Vec<&Outcome> = settled.operations.iter().map(|o| &o.outcome).collect();
-    let acknowledged =
-        |revision| Outcome::Done(Reply { revision, body: ReplyBody::Put { prev: None } });
+    let acknowledged = |revision| {
+        Outcome::Done(Response::Put(PutResponse { header: header(revision), prev_kv: None }))
+    };
     assert_eq!(outcomes[..2], [&acknowledged(2), &acknowledged(3)]);
     assert_eq!((outcomes.len(), check(&settled)), (3, Ok(Verdict::Consistent)));
 
@@ -301,10 +300,6 @@ fn settling_a_history_keeps_the_writes_that_took_effect() {
 #[test]
 fn search_finds_an_early_reordering_among_many_unknown_writes() {
     let mut builder = HistoryBuilder::new();
-    let value_is = |value: &str| {
-        let operand = Operand::Value(value.into());
-        Compare { key: "a".into(), relation: Relation::Equal, operand }
-    };
     let first = builder.unknown(put("a", "1"), /* applied */ false);
     builder.unknown(put("a", "2"), /* applied */ true);
     builder.model.apply(&builder.history.operations[first].request.clone());
@@ -312,8 +307,8 @@ fn search_finds_an_early_reordering_among_many_unknown_writes() {
     for key in 'b'..'n' {
         builder.unknown(put(&key.to_string(), "1"), /* applied */ true);
     }
-    let txn = Txn { compares: vec![value_is("1")], success: vec![], failure: vec![] };
-    builder.acknowledged(Request::Txn(txn));
+    let is_first = requests::compare("a", CompareResult::Equal, TargetUnion::Value("1".into()));
+    builder.acknowledged(requests::txn(vec![is_first], &[], &[]));
 
     builder.assert_accepted();
 }

@@ -1,10 +1,10 @@
 //! Generates keys, values and requests of the KV service.
 
 use super::Generator;
-use crate::calls::{Request, as_op};
+use crate::calls::Request;
 use crate::requests;
 use bytes::Bytes;
-use detcd_proto::etcdserverpb::compare::TargetUnion;
+use detcd_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use detcd_proto::etcdserverpb::*;
 use std::collections::BTreeSet;
 
@@ -12,33 +12,40 @@ use std::collections::BTreeSet;
 pub const UNIQUE: &str = "unique-";
 
 impl Generator {
+    /// A put, range, transaction or deletion with random values in its fields. It may be invalid.
+    pub fn kv_request(&mut self) -> Request {
+        match self.rng.weighted(&[5, 1, 3, 2]) {
+            0 => Request::Put(self.put()),
+            1 => Request::Range(self.range()),
+            2 => Request::Txn(self.txn(0)),
+            _ => Request::DeleteRange(self.delete()),
+        }
+    }
+
     /// Writes a key unless it has changed lately, and reads it otherwise, as Kubernetes does.
     pub(super) fn compare_and_swap(&mut self) -> Request {
         let key = self.valid_key();
-        let compare = Compare {
-            result: compare::CompareResult::Less.into(),
-            target: compare::CompareTarget::Mod.into(),
-            key: key.clone(),
-            range_end: Bytes::new(),
-            target_union: Some(TargetUnion::ModRevision(self.revision - 1)),
-        };
-        let put = RequestOp { request: as_op(&requests::put(key.clone(), self.value())) };
-        let get = RequestOp { request: as_op(&requests::get(key)) };
-        Request::Txn(TxnRequest { compare: vec![compare], success: vec![put], failure: vec![get] })
+        let operand = TargetUnion::ModRevision(self.revision - 1);
+        let compare = requests::compare(key.clone(), CompareResult::Less, operand);
+        let put = requests::put(key.clone(), self.value());
+        requests::txn(vec![compare], &[put], &[requests::get(key)])
     }
 
     /// A transaction that puts up to 128 distinct keys.
     pub(super) fn many_puts(&mut self) -> Request {
         let keys: BTreeSet<Bytes> =
             (0..self.rng.between(50, 128)).map(|_| self.valid_key()).collect();
-        let puts = keys.into_iter().map(|key| as_op(&requests::put(key, self.value())));
-        let success = puts.map(|request| RequestOp { request }).collect();
-        Request::Txn(TxnRequest { success, ..Default::default() })
+        let puts = Vec::from_iter(keys.into_iter().map(|key| requests::put(key, self.value())));
+        requests::txn(Vec::new(), &puts, &[])
     }
 
     /// A value that no other request has. One in twenty is padded, to span disk sectors and fill
     /// WAL segments.
     pub fn value(&mut self) -> Bytes {
+        if self.has_edge_cases {
+            return self.repeated_value();
+        }
+
         self.values += 1;
         if self.is_chosen(self.large_values_per_mille) {
             return self.large_value();
@@ -61,6 +68,10 @@ impl Generator {
 
     /// A random key such as `a/3`. The prefix `a/` is the most frequent, and `c/` the least.
     pub fn valid_key(&mut self) -> Bytes {
+        if self.has_edge_cases {
+            return self.binary_key();
+        }
+
         let prefix = ["a", "b", "c"][self.rng.weighted(&[5, 3, 2])];
         format!("{prefix}/{}", self.rng.below(self.keys)).into()
     }
@@ -87,12 +98,16 @@ impl Generator {
 
     /// A revision near the newest with a chance of `per_mille`, and otherwise 0.
     pub(super) fn some_revision(&mut self, per_mille: u64) -> i64 {
+        if self.is_edge_case(per_mille / 3) {
+            return self.distant_revision();
+        }
+
         let near = (self.revision + 2 - self.rng.log_between(1, 40) as i64).max(-1);
         if self.rng.chance(per_mille) { near } else { 0 }
     }
 
     /// A key that is occasionally empty, which is invalid.
-    fn key(&mut self) -> Bytes {
+    pub(super) fn key(&mut self) -> Bytes {
         if self.rng.chance(10) { Bytes::new() } else { self.valid_key() }
     }
 
@@ -100,6 +115,11 @@ impl Generator {
     /// keys between two, or most often a single key.
     pub(super) fn key_range(&mut self) -> (Bytes, Bytes) {
         let key = self.key();
+        if self.is_edge_case(300) {
+            let end = self.adjacent_end(&key);
+            return (key, end);
+        }
+
         let other = self.key();
         // The first two kinds are the wide ranges.
         let kinds = if self.rng.chance(self.feature_rates.wide_ranges) { 2 } else { 8 };
@@ -141,7 +161,7 @@ impl Generator {
         RangeRequest {
             key,
             range_end,
-            limit: if self.rng.chance(400) { self.rng.log_between(1, 20) as i64 } else { 0 },
+            limit: self.limit(),
             revision: self.some_revision(self.feature_rates.old_revisions),
             sort_order: if sorts { self.enum_value(3) } else { 0 },
             sort_target: if sorts { self.enum_value(5) } else { 0 },
@@ -155,6 +175,23 @@ impl Generator {
         }
     }
 
+    fn limit(&mut self) -> i64 {
+        if self.is_edge_case(80) {
+            return self.extreme_number();
+        }
+        if self.rng.chance(400) { self.rng.log_between(1, 20) as i64 } else { 0 }
+    }
+
+    /// A compaction, usually at a recent revision.
+    pub(super) fn compaction(&mut self) -> CompactionRequest {
+        let revision = if self.is_edge_case(300) {
+            self.distant_revision()
+        } else {
+            self.revision - self.rng.below(30) as i64 + 1
+        };
+        CompactionRequest { revision, physical: self.rng.chance(300) }
+    }
+
     /// A deletion of a random key range in 30% of cases, and otherwise of one key.
     pub(super) fn delete(&mut self) -> DeleteRangeRequest {
         let (key, range_end) =
@@ -164,7 +201,7 @@ impl Generator {
 
     /// A random condition of a transaction. `CompareTarget` has 5 variants, and `CompareResult` has
     /// 4.
-    fn compare(&mut self) -> Compare {
+    pub(super) fn compare(&mut self) -> Compare {
         let (key, range_end) = self.key_range();
         let target = self.enum_value(5);
 
@@ -176,9 +213,11 @@ impl Generator {
             2 => TargetUnion::ModRevision(self.some_revision(800)),
             3 => TargetUnion::Value(format!("{UNIQUE}{}-{}", self.client, self.values).into()),
             // Subtracting 1 also yields 0, which matches keys without a lease.
-            _ => TargetUnion::Lease(self.lease() - 1),
+            _ => TargetUnion::Lease(self.lease().saturating_sub(1)),
         };
-        Compare { result: self.enum_value(4), target, key, range_end, target_union: Some(operand) }
+        let target_union =
+            if self.has_edge_cases { self.edge_case_operand(operand) } else { Some(operand) };
+        Compare { result: self.enum_value(4), target, key, range_end, target_union }
     }
 
     /// A random transaction that is nested in `depth` others. At least one in five is read-only.
@@ -203,7 +242,9 @@ impl Generator {
                 2 => request_op::Request::RequestDeleteRange(self.delete()),
                 _ => request_op::Request::RequestTxn(self.txn(depth + 1)),
             };
-            ops.push(RequestOp { request: Some(request) });
+            // An empty operation is invalid.
+            let request = if self.is_edge_case(20) { None } else { Some(request) };
+            ops.push(RequestOp { request });
         }
         ops
     }

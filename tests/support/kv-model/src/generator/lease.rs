@@ -1,6 +1,7 @@
 //! Generates requests of the Lease service.
 
 use super::Generator;
+use super::edge_cases::EDGE_CASE_LEASES;
 use crate::calls::Request;
 use detcd_proto::etcdserverpb::*;
 
@@ -13,6 +14,10 @@ pub(super) fn grant_lease(id: i64) -> Request {
 impl Generator {
     /// One of four lease IDs. With `has_negative_leases`, -3 replaces 3.
     pub(super) fn lease(&mut self) -> i64 {
+        if self.has_edge_cases {
+            return *self.rng.pick(&EDGE_CASE_LEASES);
+        }
+
         let id = self.rng.between(1, 4) as i64;
         if id == 3 && self.has_negative_leases { -id } else { id }
     }
@@ -21,6 +26,7 @@ impl Generator {
     pub(super) fn lease_request(&mut self) -> Request {
         let id = self.lease();
         match self.rng.below(10) {
+            0..=3 if self.has_edge_cases => self.lasting_grant(id),
             0..=2 => grant_lease(id),
             3 => Request::LeaseGrant(LeaseGrantRequest { id: 0, ttl: 1 }),
             4 => Request::LeaseRevoke(LeaseRevokeRequest { id }),

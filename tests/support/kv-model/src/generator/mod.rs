@@ -1,9 +1,17 @@
 //! Generates random requests of all kinds, with all their fields.
 //!
 //! Keys, lease IDs and names come from small sets, so that requests often conflict.
+//!
+//! | constructor | used by |
+//! |---|---|
+//! | [`Generator::new`] | the simulator, whose checkers see the log |
+//! | [`Generator::with_edge_cases`] | the differential tests against etcd, and the recovery tests |
+//! | [`BasicGenerator::new`] | tests of real processes, whose checkers see only responses |
 
 mod admin;
 mod auth;
+mod basic;
+mod edge_cases;
 mod kv;
 mod lease;
 mod options;
@@ -12,6 +20,8 @@ mod watch;
 
 pub use admin::NO_MEMBER;
 pub use auth::*;
+pub use basic::{BasicGenerator, NO_LEASE};
+pub use edge_cases::EDGE_CASE_LEASES;
 pub use kv::UNIQUE;
 pub use options::{MANY_KEYS, Options, Weights};
 
@@ -31,6 +41,7 @@ pub struct Generator {
     keys: u64,
     has_users: bool,
     has_many_roles: bool,
+    has_edge_cases: bool,
     /// The weights of the common requests in `request`.
     mix: Weights,
     weights: KindWeights,
@@ -91,6 +102,10 @@ struct FeatureRates {
 }
 
 impl FeatureRates {
+    /// For tests that run only a few seeds.
+    const MODERATE: FeatureRates =
+        FeatureRates { old_revisions: 300, read_only_txns: 100, wide_ranges: 200, prev_kv: 300 };
+
     fn generate(seed: u64) -> FeatureRates {
         let mut rng = SimRng::new(seed, "api/habits");
         FeatureRates {
@@ -114,6 +129,7 @@ impl Generator {
             mix: options.weights,
             has_users: options.users,
             has_many_roles: options.many_roles,
+            has_edge_cases: false,
             weights: KindWeights::generate(seed, options.users),
             feature_rates: FeatureRates::generate(seed),
             large_values_per_mille: options.large_values_per_mille,
@@ -164,6 +180,10 @@ impl Generator {
 
     /// A request of any kind, with random values in its fields. It may be invalid.
     pub fn any_request(&mut self) -> Request {
+        if self.is_edge_case(7) {
+            return self.request_near_a_limit();
+        }
+
         let KindWeights {
             put,
             range,
@@ -183,10 +203,7 @@ impl Generator {
             1 => Request::Range(self.range()),
             2 => Request::Txn(self.txn(0)),
             3 => Request::DeleteRange(self.delete()),
-            4 => {
-                let revision = self.revision - self.rng.below(30) as i64 + 1;
-                Request::Compact(CompactionRequest { revision, physical: self.rng.chance(300) })
-            }
+            4 => Request::Compact(self.compaction()),
             5 => self.lease_request(),
             6 => Request::RangeStream(self.range_stream()),
             7 => Request::Alarm(self.alarm()),
