@@ -144,8 +144,12 @@ impl Recovery<'_> {
     }
 
     /// Tries to remove a healthy member while only a bare quorum is running. The removal would lose
-    /// quorum, so it must be rejected.
+    /// quorum, so it must be rejected. Does nothing with an even number of members, where the
+    /// removal also makes the quorum smaller.
     async fn shrink(&self) -> Checked<()> {
+        if self.all.len().is_multiple_of(2) {
+            return Ok(());
+        }
         let (down, up) = self.others.split_at(self.others.len() / 2);
         for member in down {
             self.cluster.crash(*member);
