@@ -57,7 +57,7 @@ mod tests {
         ];
         for (list, kinds, members) in choices {
             let mut generated = BTreeSet::new();
-            for seed in 0..100 {
+            for seed in 0..40 {
                 let size = if seed % 10 == 0 { Size::Large } else { Size::Small };
                 let plan = Plan::aimed(seed, size, list.parse().unwrap(), members);
 

@@ -10,6 +10,7 @@ use crate::spelling;
 use sim_machine::random::SimRng;
 use std::fmt;
 use std::str::FromStr;
+use std::sync::LazyLock;
 
 /// The names that choose all classes of a kind, each followed by its other spellings.
 const GROUPS: [(FaultKind, &[&str]); 11] = [
@@ -190,14 +191,14 @@ fn all_classes() -> impl Iterator<Item = &'static Class> {
 
 /// The kind of a class, taken from a sample so that only [`Fault::kind`] has to list the kinds.
 fn kind_of(class: &Class) -> FaultKind {
-    let options = &Options::production(3);
+    static OPTIONS: LazyLock<Options> = LazyLock::new(Options::default);
     let context = PlanContext {
         seed: 0,
         mode: Mode::Safety,
         size: Size::Small,
         duration_ms: 5_000,
         is_dense: false,
-        options,
+        options: &OPTIONS,
     };
     (class.generate)(&mut SimRng::from_state(0), &context).kind()
 }
