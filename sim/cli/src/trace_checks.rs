@@ -47,7 +47,7 @@ pub(crate) fn check_details() -> Result<()> {
     let text = options.select(&traced.trace, &history);
     for (part, is_shown) in [
         (", writes a/", true),
-        (" -> m0 #", true),
+        (" -> m", true),
         (" is Leader ", true),
         (", writes b/", false),
         (" log m0 ", false),

@@ -25,7 +25,7 @@ pub struct TraceOptions {
     /// Show only the requests, log entries and leases of keys with this prefix, besides faults and
     /// elections (in a trace, not on a page)
     #[arg(long, value_name = "PREFIX", help_heading = "Trace options")]
-    key: Option<String>,
+    pub key: Option<String>,
     /// Start at this simulated time
     #[arg(long, value_name = "SECONDS", value_parser = seconds, help_heading = "Trace options")]
     from: Option<Micros>,

@@ -33,6 +33,7 @@ pub(super) struct ReplayArgs {
 
 pub(super) fn execute(args: ReplayArgs) -> Result<()> {
     let ReplayArgs { source, page, seeds, mut changes, trace } = args;
+    ensure!(trace.key.is_none(), "--key does not apply to a timeline; use the `trace` command");
     if let Some(page) = &page {
         let inputs = Vec::from_iter(source.file.iter().map(PathBuf::from));
         PAGE_FILE.check(Path::new(page), &inputs).with_context(|| page.clone())?;

@@ -261,7 +261,7 @@ async fn record(server: &Handle, recorder: &HistoryRecorder, request: Request) -
     let call = &mut event_log.history.calls[number];
     call.context = context;
     call.outcome = Some(outcome.map_err(|status| (status.code(), status.message().to_string())));
-    event_log.trace.line(now, format_args!("{call}"));
+    event_log.trace.line(now, format_args!("c{} <- m0 #{number} {call}", call.context.client));
     call.response().cloned()
 }
 
