@@ -8,7 +8,7 @@
 //! - [`membership`]: members that join, leave or change their address.
 //! - [`network`]: name lookups, bad links and too many connections.
 //! - [`observability`]: logs, metrics and recordings.
-//! - [`operations`]: command lines, startup failures and downgrades.
+//! - [`operations`]: command lines, startup failures and feature versions.
 //! - [`recovery`]: corrupt and lost data.
 //! - [`starvation`]: greedy clients and the memory limit.
 //! - [`storage`]: data directories and disk space.

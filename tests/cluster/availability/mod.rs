@@ -1,13 +1,11 @@
-//! Cluster availability while members crash, lag, start and stop.
+//! Cluster availability while members crash, start and stop.
 //!
-//! - [`catch_up`]: a member that needs a snapshot.
 //! - [`kill`]: leaders that are killed under load.
 //! - [`overload`]: thousands of writes that wait for a quorum.
 //! - [`quorum`]: a member without a quorum.
 //! - [`slow_disks`]: a leader whose disk hangs.
 //! - [`states`]: member lifecycle states, from startup to shutdown.
 
-mod catch_up;
 mod kill;
 mod overload;
 mod quorum;

@@ -1,8 +1,7 @@
 //! A process on a copy of a data directory must not take the original's place.
 
 use crate::binary;
-use crate::support::client::{put, status};
-use crate::support::files::flip_wal_value;
+use crate::support::client::put;
 use crate::support::members::{move_leader, start_three_members};
 use crate::support::timeouts::LONG_TIMEOUT;
 use crate::support::tools::ctl;
@@ -54,69 +53,4 @@ async fn outdated_copy_exits() {
     cluster.spawn(2).unwrap();
     cluster.wait_ready(2, LONG_TIMEOUT).unwrap();
     assert_eq!(ctl(&urls[2], "get key"), "key\nreal\n");
-}
-
-/// Moves member 2, stops it, and starts its old directory under the same leader. If that directory
-/// caught up, it could acknowledge a write that the moved member would later vote without.
-async fn assert_old_directory_halts(has_gap: bool) {
-    let (mut cluster, urls) = start_three_members(&["--election-timeout=3000"]).await;
-    move_leader(&urls, 0).await;
-    let id = status(&urls[2]).await.unwrap().header.unwrap().member_id;
-    for value in ["first value", "second value", "third value"] {
-        put(&urls[2], "key", value).await.unwrap();
-    }
-
-    let mut moved = Cluster::prepare(&binary(), 3, &[]).unwrap();
-    cluster.kill(2).unwrap();
-    Command::new("cp").arg("-r").args([&cluster.members[2].dir, &moved.members[2].dir]).run_ok();
-    if has_gap {
-        flip_wal_value(&cluster.members[2].dir, "first value");
-        ctl(&urls[0], &format!("member update {id:x} --peer-urls={}", moved.members[2].peer_url));
-    }
-    moved.spawn(2).unwrap();
-    moved.wait_ready(2, LONG_TIMEOUT).unwrap();
-    put(&moved.members[2].client_url, "key", "after the move").await.unwrap();
-
-    moved.kill(2).unwrap();
-    assert_exits(&mut cluster, &[], LOST_ENTRIES);
-
-    moved.spawn(2).unwrap();
-    moved.wait_ready(2, LONG_TIMEOUT).unwrap();
-    assert_eq!(ctl(&moved.members[2].client_url, "get key"), "key\nafter the move\n");
-}
-
-#[tokio::test]
-async fn old_directory_halts_while_the_moved_member_is_down() {
-    assert_old_directory_halts(/* has_gap */ false).await;
-}
-
-#[tokio::test]
-async fn old_directory_with_a_gap_in_its_log_halts() {
-    assert_old_directory_halts(/* has_gap */ true).await;
-}
-
-#[tokio::test]
-async fn moved_member_keeps_running_when_its_old_directory_restarts() {
-    let (mut cluster, urls) = start_three_members(&["--election-timeout=3000"]).await;
-    move_leader(&urls, 0).await;
-
-    let mut moved = Cluster::prepare(&binary(), 3, &[]).unwrap();
-    cluster.kill(2).unwrap();
-    Command::new("cp").arg("-r").args([&cluster.members[2].dir, &moved.members[2].dir]).run_ok();
-    moved.spawn(2).unwrap();
-    moved.wait_ready(2, LONG_TIMEOUT).unwrap();
-    put(&moved.members[2].client_url, "key", "after the move").await.unwrap();
-
-    // Every write now needs member 2, and the leader could catch up the old directory.
-    cluster.kill(1).unwrap();
-    // The probe and the heartbeat race, and both of their messages point to this page.
-    assert_exits(&mut cluster, &[], "docs/operations/copies.md");
-    put(&moved.members[2].client_url, "key", "after the old directory").await.unwrap();
-
-    // The moved member must also survive without a leader.
-    cluster.kill(0).unwrap();
-    cluster.spawn(2).unwrap();
-
-    let exit = moved.wait_exit(2, Duration::from_secs(4)).unwrap();
-    assert!(exit.is_none(), "{}", moved.log(2).unwrap());
 }

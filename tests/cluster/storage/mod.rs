@@ -2,7 +2,7 @@
 //!
 //! - [`directories`]: unusual data directories and volumes.
 //! - [`reclamation`]: reclaiming space after compaction.
-//! - [`space`]: the quota and full disks.
+//! - [`space`]: full disks.
 //! - [`wal_dir`]: a dedicated WAL directory.
 
 mod directories;

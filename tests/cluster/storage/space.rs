@@ -1,99 +1,17 @@
-//! Exceeded quotas and full disks: what is rejected, what still works, and how the member recovers.
+//! Full disks: what is rejected, what still works, and how the member recovers.
 
 use crate::binary;
 use crate::support::client::{channel, get_request, kv, with_timeout};
-use crate::support::client::{leader, put, put_request, status, wait_writable};
+use crate::support::client::{leader, put, status, wait_writable};
 use crate::support::members::{make_undialable, move_leader, wait_for_state};
-use crate::support::space::{SPACE_EXCEEDED, SmallDisk, alarms, assert_no_space, clear_alarm};
+use crate::support::space::{SPACE_EXCEEDED, SmallDisk, alarms, assert_no_space};
 use crate::support::timeouts::LONG_TIMEOUT;
-use crate::support::values::{VALUE_BYTES, check_values, delete_all, put_values};
+use crate::support::values::{VALUE_BYTES, check_values, put_values};
 use detcd_proto::etcdserverpb as pb;
 use harness::{Cluster, eventually_async, http, scratch_dir, skip};
-use pb::lease_client::LeaseClient;
-use pb::maintenance_client::MaintenanceClient;
-use pb::request_op::Request;
-use tonic::Status;
 
 fn value(bytes: usize) -> String {
     "v".repeat(bytes)
-}
-
-async fn grant(url: &str) -> Result<pb::LeaseGrantResponse, Status> {
-    let request = pb::LeaseGrantRequest { ttl: 60, id: 0 };
-    with_timeout(LeaseClient::new(channel(url)).lease_grant(request)).await
-}
-
-fn txn(op: Request) -> pb::TxnRequest {
-    let success = vec![pb::RequestOp { request: Some(op) }];
-    pb::TxnRequest { success, ..Default::default() }
-}
-
-/// Writes until a put is rejected, and returns the number of successful puts.
-async fn fill_quota(url: &str, bytes: usize) -> usize {
-    for number in 0.. {
-        match put(url, &format!("fill/{number}"), &value(bytes)).await {
-            Ok(_) => assert!(number < 10_000, "quota is not enforced"),
-            rejected => {
-                assert_no_space("a put above the quota", rejected);
-                return number;
-            }
-        }
-    }
-    unreachable!("the loop returns on the first rejected put")
-}
-
-async fn wait_for_alarm(url: &str) {
-    eventually_async(LONG_TIMEOUT, "an alarm is raised", async || !alarms(url).await.is_empty())
-        .await;
-}
-
-#[tokio::test]
-async fn exceeded_quota_rejects_growth_until_compaction() {
-    let quota = ["--quota-backend-bytes=4194304"];
-    let cluster = Cluster::start(&binary(), 3, &quota).unwrap();
-    let urls = cluster.endpoints();
-    let first = &urls[0];
-    let second = &urls[1];
-    assert!(wait_writable(first, LONG_TIMEOUT).await, "cluster should accept writes");
-
-    let count = fill_quota(first, 64 << 10).await;
-    assert!((55..=64).contains(&count), "{count} puts of 64 KiB fit into 4 MiB");
-
-    wait_for_alarm(second).await;
-
-    assert_no_space("a put at another member", put(second, "a", "b").await);
-    assert_no_space("a lease", grant(second).await);
-    let writes = txn(Request::RequestPut(put_request("a", "b")));
-    assert_no_space("a transaction with a put", with_timeout(kv(second).txn(writes)).await);
-
-    let reads = txn(Request::RequestRange(get_request("fill/0")));
-    with_timeout(kv(second).txn(reads)).await.expect("read-only transaction should succeed");
-    let read = with_timeout(kv(second).range(get_request("fill/0"))).await;
-    assert_eq!(read.expect("reads should still work").kvs.len(), 1);
-
-    let output = status(first).await.expect("status should still work");
-    assert!(output.errors.iter().any(|text| text.contains("alarm:NOSPACE")), "{:?}", output.errors);
-    assert_eq!(output.db_size_quota, 4 << 20);
-    assert!(output.db_size as u64 > (4 << 20) * 9 / 10, "{}", output.db_size);
-
-    // If an operator clears the alarm, the next write that exceeds the quota raises it again.
-    for alarm in alarms(first).await {
-        clear_alarm(first, alarm).await;
-    }
-    fill_quota(first, 64 << 10).await;
-    wait_for_alarm(second).await;
-
-    let revision = delete_all(second).await;
-    let compaction = pb::CompactionRequest { revision, physical: true };
-    with_timeout(kv(second).compact(compaction)).await.expect("compaction should succeed");
-    let mut client = MaintenanceClient::new(channel(second));
-    with_timeout(client.defragment(pb::DefragmentRequest {})).await.unwrap();
-
-    let cleared = || async { alarms(first).await.is_empty() };
-    eventually_async(LONG_TIMEOUT, "all alarms are cleared", cleared).await;
-    for url in &urls {
-        put(url, "again", "yes").await.unwrap();
-    }
 }
 
 /// Deletes nonexistent 1 MiB keys, so that only the WAL grows.

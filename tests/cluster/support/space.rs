@@ -27,12 +27,6 @@ pub(crate) async fn alarms(url: &str) -> Vec<pb::AlarmMember> {
     with_timeout(MaintenanceClient::new(channel(url)).alarm(request)).await.unwrap().alarms
 }
 
-pub(crate) async fn clear_alarm(url: &str, active: pb::AlarmMember) {
-    let pb::AlarmMember { member_id, alarm } = active;
-    let request = pb::AlarmRequest { action: AlarmAction::Deactivate.into(), member_id, alarm };
-    with_timeout(MaintenanceClient::new(channel(url)).alarm(request)).await.unwrap();
-}
-
 /// A small file system, mounted until this value is dropped.
 pub(crate) struct SmallDisk {
     pub(crate) dir: PathBuf,

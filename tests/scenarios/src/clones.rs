@@ -6,8 +6,10 @@ use sim_scenario::*;
 const LOST_ENTRIES: &str = "has lost log entries that it acknowledged";
 
 /// Whether a process has exited because of the probe, or halted because of the leader's heartbeat.
+/// Both messages point to the same page of the manual.
 fn is_outdated(error: &str) -> bool {
-    error.contains("outdated copy") || error.contains(LOST_ENTRIES)
+    let has_reason = error.contains("outdated copy") || error.contains(LOST_ENTRIES);
+    has_reason && error.contains("docs/operations/copies.md")
 }
 
 #[test]
@@ -106,6 +108,12 @@ fn old_directory_of_a_moved_leader_exits() {
     assert_old_directory_exits(2, /* updates_flags */ true);
 }
 
+async fn list_new_url_of_m2(cluster: &Cluster) {
+    let peer_ur_ls = vec!["http://10.0.0.3:2381".to_string()];
+    let update = pb::MemberUpdateRequest { id: cluster.id(2), peer_ur_ls };
+    cluster.client(0).call(update).await.unwrap();
+}
+
 /// No probe can find the moved member, so only the leader's heartbeat reveals the old directory.
 #[test]
 fn old_directory_does_not_replace_a_moved_member_that_is_down() {
@@ -115,8 +123,7 @@ fn old_directory_does_not_replace_a_moved_member_that_is_down() {
         cluster.move_member(2, /* updates_flags */ true);
 
         let client = cluster.client(0);
-        let peer_ur_ls = vec!["http://10.0.0.3:2381".to_string()];
-        client.call(pb::MemberUpdateRequest { id: cluster.id(2), peer_ur_ls }).await.unwrap();
+        list_new_url_of_m2(&cluster).await;
         sleep(secs(5)).await;
         put_keys(&cluster.client(2), 3).await;
         cluster.stop(2).await;
@@ -135,9 +142,9 @@ fn old_directory_does_not_replace_a_moved_member_that_is_down() {
     });
 }
 
-/// Peers still dial the old address. If the old directory caught up, it could acknowledge a write
-/// that the moved member would later vote without.
-fn assert_old_directory_halts_while_the_moved_member_is_down(has_gap: bool) {
+/// If the old directory caught up, it could acknowledge a write that the moved member would later
+/// vote without. Unless `updates_url` is set, peers still dial the old address.
+fn assert_old_directory_halts_while_the_moved_member_is_down(has_gap: bool, updates_url: bool) {
     Scenario::new().run(async |cluster| {
         cluster.move_leader(0).await.unwrap();
         put_keys(&cluster.client(2), 3).await;
@@ -152,6 +159,9 @@ fn assert_old_directory_halts_while_the_moved_member_is_down(has_gap: bool) {
         restart_and_wait(&cluster, 2).await;
 
         cluster.move_member(2, /* updates_flags */ true);
+        if updates_url {
+            list_new_url_of_m2(&cluster).await;
+        }
         sleep(secs(5)).await;
         put_keys(&cluster.client(2), 6).await;
         cluster.stop(2).await;
@@ -166,12 +176,19 @@ fn assert_old_directory_halts_while_the_moved_member_is_down(has_gap: bool) {
 
 #[test]
 fn old_directory_at_the_listed_url_halts() {
-    assert_old_directory_halts_while_the_moved_member_is_down(/* has_gap */ false);
+    assert_old_directory_halts_while_the_moved_member_is_down(
+        /* has_gap */ false, /* updates_url */ false,
+    );
 }
 
 #[test]
 fn old_directory_with_a_gap_in_its_log_halts() {
-    assert_old_directory_halts_while_the_moved_member_is_down(/* has_gap */ true);
+    for updates_url in [false, true] {
+        assert_old_directory_halts_while_the_moved_member_is_down(
+            /* has_gap */ true,
+            updates_url,
+        );
+    }
 }
 
 /// Only the leader has the acknowledgments that reveal the old directory. Under another leader it
