@@ -19,6 +19,7 @@ use sim_plan::Plan;
 use sim_plan::clients::PROBE_MS;
 use sim_plan::fault::Fault;
 use sim_plan::options::Mode;
+use sim_plan::replan::Downtime;
 use sim_report::files;
 use std::path::Path;
 
@@ -42,13 +43,14 @@ pub(crate) struct RunStats {
 impl RunStats {
     pub(crate) fn of(record: &Record) -> RunStats {
         let timeline = build_timeline(record);
+        let begin = expectation::first_fault(record);
+        let outages = timeline.outages.iter().filter(|outage| outage.to * 1_000 > begin);
         let mut stats = RunStats {
-            outage: timeline.outage_time(),
+            outage: Downtime::of(outages).total,
             elections: expectation::elections(record, &timeline),
             ..RunStats::default()
         };
 
-        let begin = expectation::first_fault(record);
         for call in record.calls.iter().filter(|call| call.returned_at >= begin) {
             match call.outcome {
                 // A rejection such as "lease not found" is a correct response.

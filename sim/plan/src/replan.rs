@@ -128,7 +128,7 @@ pub fn replan(
     let until = last.min(from + plan.duration_ms * 1_000);
     let is_covered = |one: &&Outage| start + one.from <= until && start + one.to > first.from;
     let recorded = Downtime::of(timeline.outages.iter().filter(is_covered));
-    let replayed = choose_seed(&mut plan, recorded.total, run)?;
+    let replayed = choose_seed(&mut plan, warm_up_us, recorded.total, run)?;
     if replayed.total.abs_diff(recorded.total) > tolerance(&plan, recorded.total) {
         warnings.push(format!(
             "the replay is inaccurate: its downtime is {}, but the recorded downtime was {}",
@@ -180,9 +180,11 @@ fn choose_causes(
     let mut warnings = Vec::new();
     for cause in &near {
         let Some(renumbered) = among_voters(cause, voters) else { continue };
-        let guess = format!("the replay guesses why {}", cause.title(&diagnosis.member_list));
-        if !cause.kind.is_certain() && !warnings.contains(&guess) {
-            warnings.push(guess);
+        if !cause.kind.is_certain() {
+            let guess = format!("the replay guesses why {}", cause.title(&diagnosis.member_list));
+            if !warnings.contains(&guess) {
+                warnings.push(guess);
+            }
         }
 
         // A member may have been down for hours before the outage began.
@@ -228,9 +230,10 @@ fn among_voters(cause: &Cause, voters: &[usize]) -> Option<Cause> {
 
 /// Sets the plan's seed to the one whose total downtime is closest to `recorded`, and returns its
 /// downtime. The search stops early if the difference is within half an election timeout, or if the
-/// seeds vary far too little to close it.
+/// seeds vary far too little to close it. Outages during the warm-up do not count.
 fn choose_seed(
     plan: &mut Plan,
+    warm_up_us: Micros,
     recorded: Micros,
     run: &dyn Fn(&Plan) -> anyhow::Result<Timeline>,
 ) -> anyhow::Result<Downtime> {
@@ -238,7 +241,8 @@ fn choose_seed(
     let mut lowest = Micros::MAX;
     let mut highest = 0;
     for seed in 1..=SEEDS {
-        let replayed = Downtime::of(&run(&Plan { seed, ..plan.clone() })?.outages);
+        let outages = run(&Plan { seed, ..plan.clone() })?.outages;
+        let replayed = Downtime::of(outages.iter().filter(|outage| outage.to > warm_up_us));
         if replayed.total.abs_diff(recorded) < best.total.abs_diff(recorded) {
             best = replayed;
             plan.seed = seed;
@@ -311,12 +315,17 @@ fn base_plan(recordings: &[Recording], members: usize, timeout_ms: Option<u64>) 
     let mut options = Options::production(members);
     options.heartbeat_ms = writer.heartbeat_ms.max(1);
     options.election_ms = writer.election_ms.max(5);
-    options.latency_us = (one_way_us / 2, one_way_us * 2);
-    options.fsync_us = (sync_us / 2, sync_us * 2);
+    options.latency_us = around(one_way_us);
+    options.fsync_us = around(sync_us);
 
     let mut plan = Plan { options, ..Plan::default() };
     plan.workload.timeout_ms = timeout_ms.unwrap_or(5_000 + 2 * plan.options.election_ms);
     plan
+}
+
+/// A range of latencies with this mean.
+pub fn around(mean_us: u64) -> (u64, u64) {
+    (mean_us / 2, 2 * mean_us - mean_us / 2)
 }
 
 /// The median of the recorded round trips between members, or 1 ms if there are none.
@@ -562,6 +571,16 @@ mod tests {
         let plan = replan_links(vec![whole], flaps()).plan;
 
         assert_eq!(plan.actions, replan_links(flaps(), Vec::new()).plan.actions);
+    }
+
+    #[test]
+    fn slow_first_election_is_not_part_of_the_replayed_downtime() {
+        let stall =
+            CommitStall { period: SECOND..4 * SECOND, reason: StallReason::NoQuorum(vec![]) };
+        let made =
+            replan_outage(&build_timeline(&Record { commit_stalls: vec![stall], ..record() }));
+
+        assert_eq!(made.replayed, made.recorded);
     }
 
     #[test]

@@ -114,11 +114,13 @@ function box(pen, from, to, y, height, least = 1) {
   return { left, w };
 }
 
-// Shortens a sentence word by word, as alternatives for `label`. A single word explains nothing.
+// Shortens a sentence word by word, as alternatives for `label`. A single word explains nothing,
+// and neither does a trailing preposition.
 function* shortened(text) {
   yield text;
   const words = text.split(" ");
   for (let count = Math.min(words.length - 1, WORDS_MAX); count >= 2; count--) {
+    if (["for", "from", "to", "of"].includes(words[count - 1])) continue;
     yield words.slice(0, count).join(" ").replace(/[,:;]$/, "") + "\u2026";
   }
 }

@@ -2,9 +2,9 @@
 
 use detcd_config::flags::ExplicitFlags;
 use detcd_config::settings::{self, ConfigError, Start};
-use sim_plan::Plan;
 use sim_plan::options::Options;
 use sim_plan::script::InvalidScript;
+use sim_plan::{Plan, replan};
 use std::fmt;
 use std::io;
 use std::ops::RangeInclusive;
@@ -248,7 +248,7 @@ pub(super) fn apply(original: &Plan, values: &[Value]) -> Result<Plan, InvalidCh
     for value in values {
         match *value {
             Value::Setting(Setting::ElectionMs, ms) => options.election_ms = ms,
-            Value::Setting(Setting::FsyncUs, us) => options.fsync_us = (us / 2, 2 * us - us / 2),
+            Value::Setting(Setting::FsyncUs, us) => options.fsync_us = replan::around(us),
             Value::Setting(Setting::HeartbeatMs, ms) => options.heartbeat_ms = ms,
             Value::Setting(Setting::Members, count) => {
                 Setting::Members.check_range(count, members..=members_max)?;
@@ -313,7 +313,7 @@ mod tests {
         let options = change(&["quota-backend-bytes=1000000", "members=5"]).unwrap().remove(0);
 
         assert_eq!(options.quotas, [1_000_000; 5]);
-        assert!(options.flags.is_empty(), "a plan file rejects this flag");
+        assert!(!options.flags.contains_key("quota-backend-bytes"), "plan files reject this flag");
     }
 
     #[test]
