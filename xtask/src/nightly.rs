@@ -155,6 +155,8 @@ fn simulator(sh: &Shell) -> Result {
 
     // The diagnostic tools must identify the causes of 1,000 previously unseen outages.
     cmd!(sh, "cargo sim diagnosis").run()?;
+    // Timelines, replays and predictions must match the downtime that a real client measures.
+    ignored(sh, "downtime::").args(["--test-threads=1", "--nocapture"]).run()?;
     // Each incident must fail when the bug that it describes is reintroduced.
     cmd!(sh, "cargo sim mutants incidents").run()?;
 

@@ -1,6 +1,7 @@
 //! Logs, metrics and flight recordings.
 //!
 //! - [`audit`]: the audit log.
+//! - [`downtime`]: the timeline and replays compared with a client's measurement.
 //! - [`log_outputs`]: log destinations and rotation.
 //! - [`log_messages`]: the log lines that tools search for.
 //! - [`metric_values`]: metrics compared with etcd's.
@@ -11,6 +12,7 @@
 
 mod audit;
 mod blocked_outputs;
+mod downtime;
 mod health_checks;
 mod log_messages;
 mod log_outputs;
