@@ -35,6 +35,8 @@ pub(crate) fn write(plans: Plans, first: u64, seeds: u64, dir: &Path) -> anyhow:
         // The independent checker only supports plain workloads.
         let mut plan = plans.generate(seed);
         plan.workload = plan.workload.plain();
+        // A recovery from a disaster loses writes by design, so its history is not linearizable.
+        plan.disaster = None;
 
         let outcome = run::run(&plan, true);
         outcome.check()?;
