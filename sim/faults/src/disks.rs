@@ -9,9 +9,10 @@ use sim_cluster::members::cluster::{Cluster, healthy_disk};
 use sim_cluster::members::waiting::wait_until;
 use sim_cluster::owned::Undo;
 use sim_machine::disk::Stalled;
+use sim_machine::disk::errors::{Errno, Syscall};
 use sim_machine::disk::faults::DiskFaults;
 use sim_machine::time::MILLISECOND;
-use sim_plan::fault::Fault;
+use sim_plan::fault::{DiskError, Fault};
 use std::io::ErrorKind;
 use std::time::Duration;
 
@@ -60,6 +61,7 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
                 sleep_ms(down_ms).await;
             })
         }
+        Fault::DiskError(ref error) => Effect::steps(fail_chosen_calls(cluster, error)),
         Fault::NoSpace { target, slack_bytes, for_ms } => {
             let member = cluster.resolve(target);
             cluster.set_down_ms(member, for_ms);
@@ -136,8 +138,7 @@ async fn restart_with_lost_writes(cluster: &Cluster, member: usize, uptime_ms: u
     let boots_before = cluster.boots(member);
 
     // The server exits after a failed fsync. Have the supervisor restart it without a reboot.
-    cluster.set_keeps_page_cache(member, true);
-    let _reboots_again = cluster.undo(move |cluster| cluster.set_keeps_page_cache(member, false));
+    let _no_reboot = keep_page_cache(cluster, member);
 
     let failing =
         fail(cluster, member, |disk| &mut disk.sync_error_per_mille, /* down_ms */ 0);
@@ -149,6 +150,51 @@ async fn restart_with_lost_writes(cluster: &Cluster, member: usize, uptime_ms: u
     if failed_at.is_some() && wait_until(cluster, deadline, ms(1), has_restarted).await.is_some() {
         cluster.event_log().reach("restarted with lost writes in the page cache");
         sleep_ms(uptime_ms).await;
+    }
+}
+
+/// Has the supervisor restart the member's process without rebooting its machine.
+fn keep_page_cache(cluster: &Cluster, member: usize) -> Undo {
+    cluster.set_keeps_page_cache(member, true);
+    cluster.undo(move |cluster| cluster.set_keeps_page_cache(member, false))
+}
+
+async fn fail_chosen_calls(cluster: &Cluster, error: &DiskError) {
+    let member = cluster.resolve(error.target);
+    let cause = if error.errno == Errno::Eio { Cause::BadDisk } else { Cause::FullDisk };
+    let tolerated = cluster.tolerate(cause, 1 << member, Duration::ZERO);
+    let no_reboot = keep_page_cache(cluster, member);
+    cluster.set_down_ms(member, 0);
+
+    let errors = cluster.disk(member).inject_errors(error.rule());
+    if error.restarts {
+        drop(processes::crash(cluster, &[member], /* power_cut */ false));
+    }
+    sleep_ms(error.for_ms).await;
+
+    let has_fired = errors.has_fired();
+    drop((errors, no_reboot, tolerated));
+    if !has_fired {
+        return;
+    }
+    cluster.event_log().reach(coverage_point(error));
+    if let Some(down_ms) = error.down_ms {
+        let _down = processes::crash(cluster, &[member], /* power_cut */ true);
+        sleep_ms(down_ms).await;
+    }
+}
+
+fn coverage_point(error: &DiskError) -> &'static str {
+    match error.syscall {
+        Syscall::Open => "file descriptors exhausted",
+        Syscall::Create => "file creation failed",
+        Syscall::Rename => "rename failed",
+        Syscall::Unlink => "unlink failed",
+        Syscall::Read => unreachable!("`failing-reads` injects read errors"),
+        Syscall::Write => "chosen write failed",
+        Syscall::Fsync if error.errno == Errno::Enospc => "fsync ran out of space",
+        Syscall::Fsync => "chosen fsync failed",
+        Syscall::DirectoryFsync => "directory fsync failed",
     }
 }
 

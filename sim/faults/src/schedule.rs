@@ -152,5 +152,6 @@ pub(crate) fn announce(
 /// The fields of a fault for the trace: its `Debug` text without the name of the variant.
 fn detail(fault: &Fault) -> String {
     let text = format!("{fault:?}");
-    text.split_once(' ').map(|(_, rest)| rest.to_string()).unwrap_or_default()
+    // A variant that wraps a struct is printed as `Name(Name { .. })`.
+    text.split_once(' ').map(|(_, rest)| rest.trim_end_matches(')').to_string()).unwrap_or_default()
 }

@@ -1,9 +1,11 @@
 //! Fault definitions and targets. The "nemesis" is the simulator component that injects them.
 
 pub mod describe;
+mod disk_error;
 mod kind;
 pub mod trigger;
 
+pub use disk_error::DiskError;
 pub use kind::FaultKind;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -341,6 +343,8 @@ pub enum Fault {
         uptime_ms: u64,
         down_ms: u64,
     },
+    /// Chosen disk operations fail, such as the next rename of a manifest.
+    DiskError(DiskError),
     /// The disk accepts only `slack_bytes` more bytes, and is then full.
     NoSpace {
         target: Target,
@@ -359,6 +363,17 @@ pub enum Fault {
         target: Target,
         per_mille: u64,
         down_ms: u64,
+    },
+    /// For `for_ms`, reads of the running target's files whose path contains `path` fail with
+    /// `EIO`, although the files are intact. The first `skip` succeed, and the next `count` fail.
+    FailingReads {
+        target: Target,
+        #[serde(default)]
+        path: String,
+        #[serde(default)]
+        skip: u64,
+        count: u64,
+        for_ms: u64,
     },
     /// Corrupts a WAL segment or vote file with a bit flip, a bad sector or a zeroed block, or
     /// truncates or deletes it. Without `down_ms`, the target keeps running.
@@ -561,9 +576,11 @@ impl Fault {
             Fault::WriteError { .. } => "write-error",
             Fault::FsyncError { .. } => "fsync-error",
             Fault::FsyncDataLoss { .. } => "fsync-data-loss",
+            Fault::DiskError(_) => "disk-error",
             Fault::NoSpace { .. } => "no-space",
             Fault::BitRot { .. } => "bit-rot",
             Fault::ReadError { .. } => "read-error",
+            Fault::FailingReads { .. } => "failing-reads",
             Fault::CorruptWal { .. } => "corrupt-wal",
             Fault::MisdirectedWrite { .. } => "misdirected-write",
             Fault::CorruptMemory { .. } => "corrupt-memory",

@@ -164,6 +164,7 @@ impl Focus {
             Focus::Storage => &[
                 "no-space",
                 "fsync-data-loss",
+                "disk-error",
                 "disk-freeze",
                 "crash-at-disk-operation",
                 "isolate",
@@ -172,6 +173,7 @@ impl Focus {
             ],
             Focus::Repair => &[
                 "corrupt-wal",
+                "failing-reads",
                 "corrupt-data-file",
                 "corrupt-stored-value",
                 "corrupt-incoming-snapshot",

@@ -7,6 +7,7 @@
 
 mod chosen;
 mod context;
+mod disk_errors;
 mod partitions;
 
 pub use chosen::{FaultChoice, InvalidFaultName};
@@ -100,7 +101,7 @@ const ADDRESSES: [Class; 3] = [
     Class { name: "wrong-token", generate: wrong_token, per_ten_seconds: 1 },
 ];
 
-const DISKS: [Class; 8] = [
+const DISKS: [Class; 9] = [
     Class { name: "fsync-stall", generate: fsync_stall, per_ten_seconds: 2 },
     Class { name: "fsync-slow", generate: fsync_slow, per_ten_seconds: 2 },
     Class { name: "read-stall", generate: read_stall, per_ten_seconds: 2 },
@@ -108,6 +109,7 @@ const DISKS: [Class; 8] = [
     Class { name: "write-error", generate: write_error, per_ten_seconds: 2 },
     Class { name: "fsync-error", generate: fsync_error, per_ten_seconds: 2 },
     Class { name: "fsync-data-loss", generate: fsync_data_loss, per_ten_seconds: 2 },
+    Class { name: "disk-error", generate: disk_error, per_ten_seconds: 6 },
     Class { name: "no-space", generate: no_space, per_ten_seconds: 1 },
 ];
 
@@ -139,10 +141,11 @@ const ADDED_MEMBERS_MAX: usize = 4;
 const MEMORY_CORRUPTION: [Class; 1] =
     [Class { name: "corrupt-memory", generate: corrupt_memory, per_ten_seconds: 1 }];
 
-const DISK_CORRUPTION: [Class; 10] = [
+const DISK_CORRUPTION: [Class; 11] = [
     Class { name: "corrupt-wal", generate: corrupt_wal, per_ten_seconds: 3 },
     Class { name: "bit-rot", generate: bit_rot, per_ten_seconds: 1 },
     Class { name: "read-error", generate: read_error, per_ten_seconds: 2 },
+    Class { name: "failing-reads", generate: failing_reads, per_ten_seconds: 3 },
     Class { name: "corrupt-data-file", generate: corrupt_data_file, per_ten_seconds: 2 },
     Class { name: "corrupt-stored-value", generate: corrupt_stored_value, per_ten_seconds: 2 },
     Class {
@@ -388,7 +391,7 @@ fn triggered_fault(rng: &mut SimRng, context: &PlanContext) -> Fault {
     let ms = duration_ms(rng, context);
 
     // The first five choices stop a process, and are the only ones in `crash-and-corrupt` mode.
-    let weights = [5, 5, 2, 1, 1, 2, 1, 1, 1];
+    let weights = [5, 5, 2, 1, 1, 2, 1, 1, 3, 1];
     let choices = if context.mode == Mode::CrashAndCorrupt { 5 } else { weights.len() };
     match rng.weighted(&weights[..choices]) {
         0 => Fault::PowerCut { target, down_ms: ms },
@@ -399,6 +402,7 @@ fn triggered_fault(rng: &mut SimRng, context: &PlanContext) -> Fault {
         5 => Fault::Isolate { target, direction: Direction::Both, for_ms: ms },
         6 => Fault::FsyncStall { target, for_ms: ms },
         7 => Fault::Pause { target, for_ms: ms },
+        8 => disk_errors::generate(rng, context, target),
         _ => Fault::TransferLeader { to: Target::Trigger },
     }
 }
@@ -429,7 +433,7 @@ fn share_per_mille(context: &PlanContext, class: &Class) -> u64 {
         | "corrupt-stored-value"
         | "corrupt-incoming-snapshot"
         | "corrupt-outgoing-snapshot" => 150,
-        "corrupt-wal" => 300,
+        "corrupt-wal" | "failing-reads" => 300,
         "corrupt-checkpoints" | "corrupt-after-wal-release" | "misdirected-write" => 150,
         "freeze" => 150,
         // Only a few of these bit flips hit a value just before it is checkpointed.
@@ -753,6 +757,11 @@ fn fsync_data_loss(rng: &mut SimRng, context: &PlanContext) -> Fault {
     Fault::FsyncDataLoss { target: target(rng), uptime_ms, down_ms: duration_ms(rng, context) }
 }
 
+fn disk_error(rng: &mut SimRng, context: &PlanContext) -> Fault {
+    let target = target(rng);
+    disk_errors::generate(rng, context, target)
+}
+
 /// Generates a disk-full fault that takes effect immediately or after `slack_bytes` more bytes.
 fn no_space(rng: &mut SimRng, context: &PlanContext) -> Fault {
     let target = target(rng);
@@ -772,6 +781,11 @@ fn read_error(rng: &mut SimRng, context: &PlanContext) -> Fault {
     let target = minority_member(rng, context);
     let per_mille = rng.log_between(20, 1000);
     Fault::ReadError { target, per_mille, down_ms: duration_ms(rng, context) }
+}
+
+fn failing_reads(rng: &mut SimRng, context: &PlanContext) -> Fault {
+    let target = minority_member(rng, context);
+    disk_errors::generate_for_reads(rng, context, target)
 }
 
 /// Generates damage to a member's WAL or vote file. In 75% of cases the member is also stopped.

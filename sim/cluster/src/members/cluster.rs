@@ -693,10 +693,11 @@ impl Cluster {
     }
 }
 
-/// The number of disk faults that may cause a member to exit. A full disk or a temporary read error
-/// may prevent startup, but neither stops a running member.
+/// The number of disk faults that may cause a member to exit. A full disk, a temporary read error
+/// or a lack of file descriptors may prevent startup, but none of them stops a running member.
 fn fatal_faults(counters: DiskCounters, at_start: bool) -> u64 {
-    let startup = if at_start { counters.full + counters.temporary_read_errors } else { 0 };
+    let transient = counters.full + counters.temporary_read_errors + counters.descriptors_exhausted;
+    let startup = if at_start { transient } else { 0 };
     counters.failed_writes + counters.failed_syncs + startup + counters.misdirected
 }
 

@@ -14,9 +14,12 @@ use sim_check::history::calls::Request;
 use sim_cluster::members::cluster::Cluster;
 use sim_cluster::members::waiting::wait_until;
 use sim_cluster::probes::values;
+use sim_machine::disk::errors::{Errno, ErrorRule, Syscall};
 use sim_machine::random::SimRng;
 use sim_plan::fault::{Action, Damage, Fault};
+use std::ops::Range;
 use wal::Place;
+
 /// Executes an action whose fault corrupts files or memory.
 pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
     match &action.fault {
@@ -67,6 +70,10 @@ pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
         }
         Fault::ReadError { target, per_mille, down_ms } => {
             fail_reads_at_start(cluster, cluster.resolve(*target), *per_mille, *down_ms).await;
+        }
+        Fault::FailingReads { target, path, skip, count, for_ms } => {
+            let failing = *skip..skip.saturating_add(*count);
+            fail_reads(cluster, cluster.resolve(*target), path, failing, *for_ms).await;
         }
         Fault::CorruptWal { target, down_ms } => {
             damage_log(cluster, action, cluster.resolve(*target), *down_ms).await;
@@ -134,6 +141,25 @@ async fn fail_reads_at_start(cluster: &Cluster, member: usize, per_mille: u64, d
         cluster.boots(member) > boots && has_ended
     })
     .await;
+}
+
+/// Fails some reads of a running member, which may then repair files that are intact.
+async fn fail_reads(
+    cluster: &Cluster,
+    member: usize,
+    path: &str,
+    failing: Range<u64>,
+    for_ms: u64,
+) {
+    cluster.mark_damaged(member);
+    let path_part = path.to_string();
+    let rule = ErrorRule { syscall: Syscall::Read, errno: Errno::Eio, path_part, failing };
+    let errors = cluster.disk(member).inject_errors(rule);
+
+    sleep_ms(for_ms).await;
+    if errors.has_fired() {
+        cluster.event_log().reach("read failed on a running member");
+    }
 }
 
 /// Cuts the power of `member`, moves some sectors on its disk, and restarts it after `down_ms`.

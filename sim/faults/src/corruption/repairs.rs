@@ -44,12 +44,13 @@ fn is_working(cluster: &Cluster, member: usize) -> bool {
     has_checkpoint && has_caught_up && is_trusted && !view.is_recovering
 }
 
-/// Whether no damaged file is left, the WAL exists, and no manifest names a deleted file.
+/// Whether no damaged or unreadable file is left, the WAL exists, and no manifest names a deleted
+/// file.
 fn has_intact_files(cluster: &Cluster, member: usize) -> bool {
     let disk = cluster.disk(member);
     let dir = checkpoint_dir();
     let dirs = [wal_dir(&disk.durable_image()), Path::new(DATA_DIR).join("member"), dir.clone()];
-    if dirs.iter().any(|dir| disk.has_damaged_file(dir)) {
+    if disk.may_fail_reads() || dirs.iter().any(|dir| disk.has_damaged_file(dir)) {
         return false;
     }
 

@@ -1,6 +1,9 @@
 //! The faults of a simulated disk, and its counters.
 
+use crate::directories::WAL_DIR;
+use crate::disk::errors::{Errno, Syscall};
 use std::ops::Range;
+use std::path::Path;
 use std::time::Duration;
 
 /// A disk's current fault configuration.
@@ -85,7 +88,7 @@ pub struct DiskCounters {
     pub begun_syncs: u64,
     pub(crate) dir_syncs: u64,
     pub stalls: u64,
-    /// Reads that failed because of `DiskFaults::read_error_per_mille` or `failing_reads`.
+    /// Reads that failed although their data is intact.
     pub temporary_read_errors: u64,
     /// Reads that missed the page cache.
     pub(crate) cold_reads: u64,
@@ -95,13 +98,33 @@ pub struct DiskCounters {
     pub torn_writes: u64,
     /// Directory changes lost in a power cut.
     pub lost_name_changes: u64,
+    /// Changes to a file or a directory that failed with `EIO`.
     pub failed_writes: u64,
+    /// Fsyncs that failed with `EIO`. For the WAL directory `ENOSPC` counts too, because a member
+    /// can't continue with a new segment that may or may not be durable.
     pub failed_syncs: u64,
     pub(crate) failed_reads: u64,
     /// Changes that were rejected for lack of space.
     pub full: u64,
     pub(crate) flipped_bits: u64,
     pub misdirected: u64,
+    /// Calls that failed with `EMFILE`.
+    pub descriptors_exhausted: u64,
+}
+
+impl DiskCounters {
+    pub(super) fn count_error(&mut self, syscall: Syscall, errno: Errno, path: &Path) {
+        let is_wal_dir = path.ends_with("wal") || path == Path::new(WAL_DIR);
+        let counter = match (syscall, errno) {
+            (Syscall::Read, _) => &mut self.temporary_read_errors,
+            (Syscall::Fsync | Syscall::DirectoryFsync, Errno::Eio) => &mut self.failed_syncs,
+            (Syscall::DirectoryFsync, Errno::Enospc) if is_wal_dir => &mut self.failed_syncs,
+            (_, Errno::Eio) => &mut self.failed_writes,
+            (_, Errno::Enospc) => &mut self.full,
+            (_, Errno::Emfile) => &mut self.descriptors_exhausted,
+        };
+        *counter += 1;
+    }
 }
 
 /// A kind of modifying disk operation. A crash can be scheduled for an operation of one kind.

@@ -305,7 +305,7 @@ impl NameChange {
 }
 
 impl Names {
-    fn refers_to(&self, path: &Path, file: &FileRef) -> bool {
+    pub(crate) fn refers_to(&self, path: &Path, file: &FileRef) -> bool {
         self.files.get(path).is_some_and(|named| named.is(file))
     }
 
@@ -420,6 +420,15 @@ impl Tree {
                 self.pending.push((number, change));
             }
         }
+    }
+
+    /// Like `persist`, but stops after a random number of changes, as a failed fsync does.
+    pub(crate) fn persist_some(&mut self, dir: &Path, seq: u64, rng: &mut SimRng) {
+        let covered =
+            self.pending.iter().filter(|(number, change)| *number <= seq && change.is_in(dir));
+        let mut ends = vec![0];
+        ends.extend(covered.map(|(number, _)| *number));
+        self.persist(dir, *rng.pick(&ends));
     }
 
     /// Simulates power loss and returns the number of lost changes. Either a prefix of the pending

@@ -1,11 +1,13 @@
 //! The server-facing interface of a simulated disk.
 
+use crate::disk::errors::{Errno, Syscall};
 use crate::disk::faults::Operation;
 use crate::disk::filesystem::{Change, FileRef, NameChange};
 use crate::disk::{DiskState, OpenedFile, RemovedFile, SimDisk, device_error, machine_down};
 use bytes::Bytes;
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::{BlockAligner, Disk, DiskFuture, File};
+use futures::future::BoxFuture;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -97,8 +99,8 @@ impl SimDisk {
         let mut state = self.state();
         state.count_operation(Operation::Remove, path)?;
         let file = state.tree.cached.files.get(path).cloned().ok_or_else(|| not_found(path))?;
-        state.tree.change(NameChange::Remove(path.to_path_buf(), file));
-        Ok(())
+        let removal = NameChange::Remove(path.to_path_buf(), file);
+        state.change_names(Syscall::Unlink, path, |tree| tree.change(removal))
     }
 
     /// Opens a handle for the current process. The disk tracks it, because an open file takes space
@@ -131,6 +133,7 @@ impl Disk for SimDisk {
         self.slow_call(latency, move || {
             let mut state = self.state();
             state.count_operation(Operation::Create, path)?;
+            state.check_call(Syscall::Open, path)?;
 
             let names = &state.tree.cached;
             if names.files.contains_key(path) || names.dirs.contains(path) {
@@ -144,7 +147,8 @@ impl Disk for SimDisk {
 
             state.reserve_name()?;
             let file = FileRef::default();
-            state.tree.change(NameChange::Create(path.to_path_buf(), file.clone()));
+            let creation = NameChange::Create(path.to_path_buf(), file.clone());
+            state.change_names(Syscall::Create, path, |tree| tree.change(creation))?;
             Ok(self.handle(&mut state, path, file))
         })
     }
@@ -155,6 +159,7 @@ impl Disk for SimDisk {
             if state.crashed {
                 return Err(machine_down());
             }
+            state.check_call(Syscall::Open, path)?;
             let file = state.tree.cached.files.get(path).cloned().ok_or_else(|| not_found(path))?;
             Ok(self.handle(&mut state, path, file))
         })
@@ -167,13 +172,12 @@ impl Disk for SimDisk {
             state.count_operation(Operation::Rename, to)?;
             state.reserve_name()?;
             if state.tree.cached.dirs.contains(from) {
-                state.tree.rename_dir(from, to);
-                return Ok(());
+                return state.change_names(Syscall::Rename, to, |tree| tree.rename_dir(from, to));
             }
 
             let file = state.tree.cached.files.get(from).cloned().ok_or_else(|| not_found(from))?;
-            state.tree.change(NameChange::Rename(from.to_path_buf(), to.to_path_buf(), file));
-            Ok(())
+            let rename = NameChange::Rename(from.to_path_buf(), to.to_path_buf(), file);
+            state.change_names(Syscall::Rename, to, |tree| tree.change(rename))
         })
     }
 
@@ -187,8 +191,8 @@ impl Disk for SimDisk {
 
             state.reserve_name()?;
             let file = state.tree.cached.files.get(from).cloned().ok_or_else(|| not_found(from))?;
-            state.tree.change(NameChange::Create(to.to_path_buf(), file));
-            Ok(())
+            let link = NameChange::Create(to.to_path_buf(), file);
+            state.change_names(Syscall::Create, to, |tree| tree.change(link))
         })
     }
 
@@ -233,10 +237,11 @@ impl Disk for SimDisk {
 
     fn list<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, Vec<String>> {
         self.call(move || {
-            let state = self.state();
+            let mut state = self.state();
             if state.crashed {
                 return Err(machine_down());
             }
+            state.check_call(Syscall::Open, dir)?;
             let names = &state.tree.cached;
             if !names.dirs.contains(dir) {
                 return Err(not_found(dir));
@@ -261,7 +266,8 @@ impl Disk for SimDisk {
             for dir in above {
                 if !dir.as_os_str().is_empty() && !state.tree.cached.dirs.contains(dir) {
                     state.count_operation(Operation::MakeDir, dir)?;
-                    state.tree.change(NameChange::MakeDir(dir.to_path_buf()));
+                    let creation = NameChange::MakeDir(dir.to_path_buf());
+                    state.change_names(Syscall::Create, dir, |tree| tree.change(creation))?;
                 }
             }
             Ok(())
@@ -298,6 +304,11 @@ impl Disk for SimDisk {
             let mut state = self.state_of(process)?;
             if state.crashed {
                 return Err(machine_down());
+            }
+            let state = &mut *state;
+            if let Err(errno) = state.check_call(Syscall::DirectoryFsync, &dir) {
+                state.tree.persist_some(&dir, seq, &mut state.rng);
+                return Err(errno.into());
             }
             state.tree.persist(&dir, seq);
             state.count_operation(Operation::SyncDirEnd, &dir)
@@ -367,6 +378,7 @@ impl SimFile {
     fn change(&self, operation: Operation, end: u64, change: Change) -> io::Result<()> {
         let mut state = self.state()?;
         state.count_operation(operation, &self.path)?;
+        state.check_call(Syscall::Write, &self.path)?;
 
         let per_mille = state.faults.write_error_per_mille;
         if state.rng.chance(per_mille) {
@@ -417,6 +429,7 @@ impl SimFile {
         // Reads still succeed after an armed crash. The simulator is about to kill the process, and
         // a read error would make it exit by itself first.
         let mut state = self.disk.state_of(self.process)?;
+        state.check_call(Syscall::Read, &self.path)?;
         let per_mille = state.faults.read_error_per_mille;
         let is_temporary = state.rng.chance(per_mille)
             || state.faults.failing_reads.contains(&state.counters.reads);
@@ -475,10 +488,15 @@ impl SimFile {
         let state = &mut *state;
         let mut inode = self.file.get();
         let sector_bytes = state.faults.sector_bytes;
-        if state.rng.chance(state.faults.sync_error_per_mille) {
+        let result = if state.rng.chance(state.faults.sync_error_per_mille) {
             state.counters.failed_syncs += 1;
+            Err(Errno::Eio)
+        } else {
+            state.check_call(Syscall::Fsync, &self.path)
+        };
+        if let Err(errno) = result {
             inode.persist_some(seq, sector_bytes, &mut state.rng);
-            return Err(device_error());
+            return Err(errno.into());
         }
 
         if state.rng.chance(state.faults.misdirect_per_mille) {
@@ -499,6 +517,13 @@ impl File for SimFile {
             let _state = self.state()?;
             Ok(self.file.get().cached.len())
         })
+    }
+
+    fn is_detached_from(&self, path: &Path) -> BoxFuture<'_, bool> {
+        let path = path.to_path_buf();
+        let is_detached =
+            self.disk.call(move || Ok(!self.state()?.tree.cached.refers_to(&path, &self.file)));
+        Box::pin(async { is_detached.await.unwrap_or(false) })
     }
 
     fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {

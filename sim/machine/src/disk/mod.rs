@@ -10,6 +10,7 @@
 //! All random choices come from the disk's own streams.
 
 mod damage;
+pub mod errors;
 pub mod faults;
 mod filesystem;
 mod handle;
@@ -19,6 +20,7 @@ mod tests;
 
 pub(crate) use handle::is_caller_blocking;
 
+use crate::disk::errors::{ActiveRule, Errno};
 use crate::disk::faults::{DiskCounters, DiskFaults, Operation};
 use crate::disk::filesystem::{FileRef, NameChange, Tree};
 use crate::random::SimRng;
@@ -118,6 +120,7 @@ struct DiskState {
     /// sequence of `rng`.
     reads: SimRng,
     faults: DiskFaults,
+    error_rules: BTreeMap<u64, ActiveRule>,
     counters: DiskCounters,
     tree: Tree,
     opened: Vec<OpenedFile>,
@@ -136,8 +139,7 @@ struct DiskState {
 }
 
 fn device_error() -> io::Error {
-    const EIO: i32 = 5;
-    io::Error::from_raw_os_error(EIO)
+    Errno::Eio.into()
 }
 
 fn machine_down() -> io::Error {
@@ -273,6 +275,7 @@ impl SimDisk {
             rng: SimRng::new(seed, label),
             reads: SimRng::new(seed, &format!("{label}/reads")),
             faults,
+            error_rules: BTreeMap::new(),
             counters: DiskCounters::default(),
             tree: Tree::default(),
             opened: Vec::new(),

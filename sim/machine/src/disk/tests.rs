@@ -1,11 +1,13 @@
 //! Tests that each fault behaves as documented, and that only faults meant to destroy synced data
 //! do so.
 
+use super::errors::{ErrorRule, InjectedErrors, Syscall};
 use super::faults::{DiskFaults, Operation};
 use super::*;
 use bytes::Bytes;
 use detcd_env::{Disk, File};
 use futures::FutureExt;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Resolves a future from a zero-latency disk, which is ready on the first poll.
@@ -510,4 +512,83 @@ fn directory_rename_is_atomic_across_a_power_cut() {
 
     // The file is always under exactly one of the two names, and both cases occur.
     assert_eq!(places, [[true, false], [false, true]].into());
+}
+
+/// Fails the first matching call.
+fn fail_once(disk: &SimDisk, syscall: Syscall, errno: Errno) -> InjectedErrors {
+    disk.inject_errors(ErrorRule { syscall, errno, path_part: String::new(), failing: 0..1 })
+}
+
+#[test]
+fn error_rule_fails_only_the_chosen_calls() {
+    let disk = disk(0);
+    let path_part = ".run".to_string();
+    let rule = ErrorRule { syscall: Syscall::Open, errno: Errno::Emfile, path_part, failing: 1..9 };
+    let errors = disk.inject_errors(rule);
+    let is_created = |name| ready(disk.create(&path(name))).is_ok();
+
+    assert!(is_created("1.wal") && is_created("1.run") && is_created("2.wal"));
+    assert!(!errors.has_fired());
+    assert!(!is_created("2.run") && errors.has_fired());
+
+    drop(errors);
+    assert!(is_created("2.run"));
+}
+
+#[test]
+fn failed_name_change_may_take_effect_only_after_eio() {
+    for syscall in [Syscall::Create, Syscall::Rename, Syscall::Unlink] {
+        for (errno, expected_outcomes) in [(Errno::Eio, 2), (Errno::Enospc, 1)] {
+            let mut outcomes = BTreeSet::new();
+            for seed in 0..20 {
+                let disk = disk(seed);
+                durable_file(&disk, "a", 1);
+                let _errors = fail_once(&disk, syscall, errno);
+
+                let result = match syscall {
+                    Syscall::Create => ready(disk.create(&path("b"))).map(drop),
+                    Syscall::Rename => ready(disk.rename(&path("a"), &path("b"))),
+                    _ => ready(disk.remove(&path("a"))),
+                };
+                assert_eq!(result.unwrap_err().kind(), io::Error::from(errno).kind());
+                outcomes.insert(ready(disk.list(Path::new("/d"))).unwrap());
+            }
+            assert!(outcomes.contains(&vec!["a".to_string()]), "{syscall:?} {errno:?}");
+            assert_eq!(outcomes.len(), expected_outcomes, "{syscall:?} {errno:?}");
+        }
+    }
+}
+
+#[test]
+fn failed_directory_fsync_persists_any_prefix_of_the_changes() {
+    let dir = Path::new("/d");
+    let mut durable_counts = BTreeSet::new();
+    for seed in 0..20 {
+        let disk = disk(seed);
+        ready(disk.create(&path("a"))).unwrap();
+        ready(disk.create(&path("b"))).unwrap();
+        let _errors = fail_once(&disk, Syscall::DirectoryFsync, Errno::Eio);
+
+        assert!(ready(disk.sync_dir(dir)).is_err());
+        durable_counts.insert(disk.durable_names(dir).len());
+        ready(disk.sync_dir(dir)).unwrap();
+        assert_eq!(disk.durable_names(dir).len(), 2);
+    }
+    assert_eq!(durable_counts, BTreeSet::from([0, 1, 2]));
+}
+
+#[test]
+fn retrying_an_fsync_after_enospc_does_not_write_the_lost_data() {
+    let loses_data = |seed| {
+        let disk = disk(seed);
+        let file = durable_file(&disk, "a", 1);
+        let _errors = fail_once(&disk, Syscall::Fsync, Errno::Enospc);
+
+        let error = ready(file.write_and_sync(0, Bytes::from(vec![2]))).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+        ready(file.sync()).unwrap();
+        assert_eq!(contents(&disk, "a"), [2]);
+        disk.durable_bytes(&path("a")) == Some(vec![1])
+    };
+    assert!((0..20).any(loses_data));
 }

@@ -77,11 +77,13 @@ impl Fault {
             Fault::WriteError { .. }
             | Fault::FsyncError { .. }
             | Fault::FsyncDataLoss { .. }
+            | Fault::DiskError(_)
             | Fault::NoSpace { .. }
             | Fault::LogOutage { .. } => FaultKind::DiskError,
             Fault::Rollback { .. }
             | Fault::BitRot { .. }
             | Fault::ReadError { .. }
+            | Fault::FailingReads { .. }
             | Fault::CorruptWal { .. }
             | Fault::MisdirectedWrite { .. }
             | Fault::CorruptMemory { .. }
