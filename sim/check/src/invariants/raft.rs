@@ -259,10 +259,10 @@ impl Raft {
         // The first entries of a cluster are not replicated. Each initial member writes them from
         // its own flags, and the other initial members may not have started yet.
         let is_durable = if term == BOOTSTRAP_TERM {
-            counts_as_durable(images.get(reporter), term)
+            counts_as_durable(images.get(reporter), index, term)
         } else {
             self.on_quorum(index, images.len(), |member| {
-                counts_as_durable(images.get(member), term)
+                counts_as_durable(images.get(member), index, term)
             })
         };
         if is_durable {
@@ -699,9 +699,12 @@ impl Raft {
 
 /// Whether a disk holds the entry of `term`. A disk that the simulator has corrupted counts too,
 /// since losing the entry is then no bug of the member.
-fn counts_as_durable(on_disk: Option<&DurableEntry>, term: u64) -> bool {
+fn counts_as_durable(on_disk: Option<&DurableEntry>, index: u64, term: u64) -> bool {
     match on_disk {
         Some(DurableEntry::Holds { term: held }) => *held == term,
+        Some(DurableEntry::RecordedLoss { last_term, last_index }) => {
+            *last_term >= term && *last_index >= index
+        }
         Some(DurableEntry::Covered | DurableEntry::Destroyed) => true,
         Some(DurableEntry::EndsAt(_)) | None => false,
     }

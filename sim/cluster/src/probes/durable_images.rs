@@ -3,8 +3,11 @@
 
 use crate::members::cluster::Cluster;
 use detcd_env::Disk;
+use detcd_raft::Loss;
 use detcd_storage::checkpoint::{Recovery, recover};
-use detcd_storage::{DataDir, StorageError, WalOptions, replay_without_checkpoint, verify_file};
+use detcd_storage::{
+    DataDir, StorageError, VoteFiles, WalOptions, replay_without_checkpoint, verify_file,
+};
 use futures::executor::block_on;
 use sim_check::invariants::raft::DurableEntry;
 use sim_machine::directories::{DATA_DIR, wal_dir};
@@ -62,6 +65,35 @@ fn read(cluster: &Cluster, member: usize, index: u64) -> DurableEntry {
     if cluster.is_log_corrupt(member) {
         return DurableEntry::Destroyed;
     }
+
+    let found = find_entry(cluster, member, index);
+    match found {
+        DurableEntry::EndsAt(_) => loss_after_read_errors(cluster, member).unwrap_or(found),
+        _ => found,
+    }
+}
+
+/// The loss that a member's durable vote records, if some of its reads have failed. A member can't
+/// tell repeated read errors from a bad sector, so it repairs a WAL whose files are intact.
+fn loss_after_read_errors(cluster: &Cluster, member: usize) -> Option<DurableEntry> {
+    let disk = cluster.disk(member);
+    if disk.counters().temporary_read_errors == 0 {
+        return None;
+    }
+
+    let image = Arc::new(disk.durable_image());
+    let data_dir = block_on(DataDir::open(image.clone(), Path::new(DATA_DIR))).ok()?;
+    let votes = block_on(VoteFiles::open(image, &data_dir.vote_dir())).ok()?;
+    match votes.get()?.loss {
+        Loss::Entries { term, index } => {
+            Some(DurableEntry::RecordedLoss { last_term: term, last_index: index })
+        }
+        Loss::None | Loss::Unknown => None,
+    }
+}
+
+/// Looks for `index` in the member's checkpoint and WAL.
+fn find_entry(cluster: &Cluster, member: usize, index: u64) -> DurableEntry {
     let Some(recovery) = recover_image(cluster, member) else {
         return read_log_only(cluster, member, index);
     };

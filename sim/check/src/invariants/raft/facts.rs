@@ -138,6 +138,12 @@ pub enum DurableEntry {
     Covered,
     /// There is no such entry. The log ends at this index.
     EndsAt(u64),
+    /// Injected read errors made the member cut its log short. Its vote file records the last entry
+    /// that it had, and it votes as if it still had that entry.
+    RecordedLoss {
+        last_term: u64,
+        last_index: u64,
+    },
     /// The simulator corrupted the disk, so it is exempt from the check.
     Destroyed,
 }

@@ -277,6 +277,21 @@ fn a_commit_without_a_quorum_of_durable_images_is_detected() {
 }
 
 #[test]
+fn a_recorded_loss_counts_only_for_the_entries_that_it_covers() {
+    let raft = assert_accepted(&[committed(1, 5, 2)]);
+    let accepts = |last_term, last_index| {
+        let loss = DurableEntry::RecordedLoss { last_term, last_index };
+        let images = [DurableEntry::Holds { term: 2 }, loss, DurableEntry::EndsAt(4)];
+        raft.check_durable(0, &images).is_ok()
+    };
+
+    assert!(accepts(2, 5));
+    assert!(accepts(3, 9));
+    assert!(!accepts(2, 4));
+    assert!(!accepts(1, 9));
+}
+
+#[test]
 fn bootstrap_entry_must_be_durable_on_the_member_that_reported_it() {
     let raft = assert_accepted(&[committed(1, 3, BOOTSTRAP_TERM)]);
     let present = DurableEntry::Holds { term: BOOTSTRAP_TERM };
