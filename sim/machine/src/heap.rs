@@ -25,6 +25,17 @@ pub fn take_peak_bytes() -> i64 {
     PEAK_BYTES.replace(used_bytes())
 }
 
+/// Stops the allocator from returning freed memory to the operating system. In a sweep, the next
+/// run needs that memory again, and would take a page fault for every page.
+pub fn keep_freed_memory() {
+    /// `mi_option_purge_delay` from `mimalloc.h`. The bindings do not define it.
+    const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
+    const NEVER: std::ffi::c_long = -1;
+
+    // SAFETY: the function takes no pointers, and no other thread modifies mimalloc's options.
+    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, NEVER) };
+}
+
 #[inline]
 fn count(bytes: i64) {
     let used = USED_BYTES.get() + bytes;
