@@ -7,7 +7,7 @@
 //! | `command_line` | the flags, variables and files of the server and of its tools |
 //! | `deployments` | the workflows of Bitnami's chart, kubespray and Talos |
 //! | `differential` | the responses to random requests, compared with those of etcd |
-//! | `faults` | disk corruption, network partitions, firewalls and degraded members |
+//! | `faults` | disk corruption, network partitions, firewalls, degraded members and etcd's logs |
 //! | `fuzzed` | requests with extreme values in every field |
 //! | `http2` | third-party HTTP/2 implementations |
 //! | `manual` | the manual's commands and screenshots |
@@ -46,7 +46,7 @@ mod vm;
 
 use anyhow::Result;
 use command_line::cases;
-use faults::{firewall, gray_failure, partitions};
+use faults::{etcd_logs, firewall, gray_failure, partitions};
 use libtest_mimic::{Arguments, Failed, Trial};
 use manual::{pages, runbooks};
 use std::process::ExitCode;
@@ -58,6 +58,9 @@ fn main() -> ExitCode {
     }
     if let Ok(name) = std::env::var(firewall::INSIDE) {
         return firewall::run_inside(&name);
+    }
+    if let Ok(name) = std::env::var(etcd_logs::INSIDE) {
+        return etcd_logs::run_inside(&name);
     }
     if let Ok(case) = std::env::var(gray_failure::INSIDE) {
         return gray_failure::run_inside(&case);
@@ -139,6 +142,9 @@ fn listed_trials() -> Vec<Trial> {
     }
     for name in partitions::names() {
         trials.push(trial(&format!("partitions::{name}"), || partitions::run(name)));
+    }
+    for name in etcd_logs::NAMES {
+        trials.push(trial(&format!("etcd_logs::{name}"), || etcd_logs::run(name)));
     }
     for name in firewall::NAMES {
         trials.push(trial_without_tools(&format!("firewall::{name}"), || firewall::run(name)));

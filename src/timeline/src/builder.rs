@@ -64,6 +64,7 @@ pub fn build_timeline(record: &Record) -> Timeline {
         facts: record.facts.clone(),
         end,
         wall_us: record.wall_us,
+        is_lower_bound: record.is_lower_bound,
         members,
         leaderships,
         outages: Vec::new(),
@@ -615,7 +616,7 @@ fn elections(timeline: &Timeline) -> Vec<Mark> {
             }
             (None, Some(_)) => "cluster has no leader".to_string(),
             (Some(_), Some(gap)) if gap.member.is_none() && gap.from > 0 => {
-                let outage = format_duration(gap.to - gap.from);
+                let outage = timeline.downtime_text(gap.to - gap.from);
                 let limit = if timeline.is_partial_at(gap.from) { " in sight" } else { "" };
                 format!("leads term {}, after {outage} without a leader{limit}", leadership.term)
             }

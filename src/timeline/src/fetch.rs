@@ -255,9 +255,13 @@ fn parse(
 
     *unread_count += match skipped {
         Some(SkipReason::Lines(unread)) => unread.count,
-        Some(SkipReason::Torn | SkipReason::TooOld | SkipReason::Unreadable(_)) => {
-            text.lines().count() as u64
-        }
+        Some(
+            SkipReason::Torn
+            | SkipReason::TooOld
+            | SkipReason::Unreadable(_)
+            | SkipReason::NotALog
+            | SkipReason::NoMemberId,
+        ) => text.lines().count() as u64,
         None => 0,
     };
     Ok(parsed.recordings.pop())

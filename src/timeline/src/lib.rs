@@ -8,11 +8,13 @@
 //!
 //! [`recording`] reads recordings from files, and [`fetch`] gets them from running members.
 //! [`diagnosis`] identifies the faults in them. [`Outage`] is the definition of an outage shared by
-//! all tools.
+//! all tools. [`etcd_logs`] derives the same from the logs of etcd, and [`Input`] reads either.
 
 mod builder;
 pub mod diagnosis;
+pub mod etcd_logs;
 pub mod fetch;
+mod input;
 mod merge;
 mod outage;
 mod page;
@@ -23,6 +25,7 @@ mod text;
 mod timeline;
 
 pub use builder::build_timeline;
+pub use input::{Input, InputError};
 pub use merge::merge;
 pub use page::{PAGE_FILE, live_page, page};
 pub use text::render_text;

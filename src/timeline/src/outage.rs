@@ -174,9 +174,11 @@ impl OutageEvidence<'_> {
 }
 
 fn leaderless(timeline: &Timeline) -> Periods {
-    // Recordings that begin and end within an outage show no election at all.
+    // Recordings that begin and end within an outage show no election at all. Neither do the logs
+    // of a healthy etcd cluster.
     if let [only] = &timeline.leaderships[..]
         && only.member.is_none()
+        && !timeline.is_lower_bound
     {
         return Periods::one(&(only.from..only.to));
     }

@@ -165,8 +165,9 @@ function describe() {
   const facts = element("facts");
   facts.replaceChildren();
   for (const [name, text] of data.facts) {
-    const value = document.createElement(name === "story" ? "span" : "b");
-    if (name === "story") value.className = "story"; else facts.append(name + " ");
+    const isProse = name === "story" || name === "note";
+    const value = document.createElement(isProse ? "span" : "b");
+    if (isProse) value.className = "story"; else facts.append(name + " ");
     value.textContent = text;
     facts.append(value);
   }
@@ -203,10 +204,12 @@ function outageSummary() {
 
   const longest = data.outages.reduce((one, other) => lasted(other) > lasted(one) ? other : one);
   const until = longest.to >= data.end ? "the end" : shortMoment(longest.to);
-  const summary = `${length(lasted(longest))}: ${longest.symptom} ` +
+  const bound = data.is_lower_bound ? "at least " : "";
+  const summary = `${bound}${length(lasted(longest))}: ${longest.symptom} ` +
     `from ${shortMoment(longest.from)} to ${until}${longest.explanation}.`;
   if (data.outages.length === 1) return `An outage of ${summary}`;
 
   const total = totalLength(data.outages);
-  return `${data.outages.length} outages, ${length(total)} in total. The longest lasted ${summary}`;
+  return `${data.outages.length} outages, ${bound}${length(total)} in total. ` +
+    `The longest lasted ${summary}`;
 }

@@ -232,4 +232,7 @@ pub struct Record {
     pub end: Nanos,
     /// The wall-clock start time, in microseconds since the Unix epoch. Set only for real clusters.
     pub wall_us: Option<u64>,
+    /// Whether events may be late or missing, as in etcd's logs. Outages then lasted at least as
+    /// long as they appear to.
+    pub is_lower_bound: bool,
 }

@@ -1,8 +1,7 @@
 //! Prints the timeline as text for a terminal: what happened, in order.
 
 use crate::timeline::{
-    LEADER_TRANSFER_MAX, MarkKind, Micros, Outage, Timeline, ViolationMarker, format_duration,
-    pluralize,
+    LEADER_TRANSFER_MAX, MarkKind, Micros, Outage, Timeline, ViolationMarker, pluralize,
 };
 use detcd_env::escape::printable;
 use detcd_env::utc;
@@ -149,6 +148,9 @@ fn causes(out: &mut String, timeline: &Timeline) {
 /// Adds the leaderless periods and the outcomes of requests during them.
 fn leaders(out: &mut String, timeline: &Timeline) {
     if timeline.leaderships.iter().all(|leadership| leadership.member.is_none()) {
+        if timeline.is_lower_bound {
+            return line(out, format_args!("no change of leader was logged"));
+        }
         let verb = if timeline.wall_us.is_some() { "seen" } else { "elected" };
         return line(out, format_args!("no leader was {verb}"));
     }
@@ -157,13 +159,13 @@ fn leaders(out: &mut String, timeline: &Timeline) {
     gaps.retain(|(from, _)| !timeline.is_partial_at(*from));
 
     for (from, to) in &gaps {
-        let duration = format_duration(to - from);
+        let duration = timeline.downtime_text(to - from);
         let since = format_time(timeline, *from);
         let calls = calls_between(timeline, *from, *to);
         line(out, format_args!("no leader for {duration} from {since}{calls}"));
     }
     if gaps.len() > 1 {
-        let total = format_duration(gaps.iter().map(|(from, to)| to - from).sum());
+        let total = timeline.downtime_text(gaps.iter().map(|(from, to)| to - from).sum());
         line(out, format_args!("no leader {} times, for {total} in total", gaps.len()));
     }
 }
@@ -178,7 +180,7 @@ fn outages(out: &mut String, timeline: &Timeline) {
         line(out, format_args!("outage of {}", describe(timeline, outage)));
     }
     if timeline.outages.len() > 1 {
-        let total = format_duration(timeline.outage_time());
+        let total = timeline.downtime_text(timeline.outage_time());
         line(out, format_args!("{} outages, {total} in total", timeline.outages.len()));
     }
     for period in &timeline.degraded {
@@ -186,14 +188,14 @@ fn outages(out: &mut String, timeline: &Timeline) {
     }
 
     let is_real = timeline.wall_us.is_some();
-    if is_real && !timeline.faults.is_empty() {
+    if is_real && !timeline.is_lower_bound && !timeline.faults.is_empty() {
         line(out, format_args!("{OUTAGE_CAVEAT}"));
     }
 }
 
 fn describe(timeline: &Timeline, outage: &Outage) -> String {
     let Outage { from, to, symptom, explanation, .. } = outage;
-    let duration = format_duration(to - from);
+    let duration = timeline.downtime_text(to - from);
     let since = format_time(timeline, *from);
     let until = if *to >= timeline.end { "the end".into() } else { format_time(timeline, *to) };
     format!("{duration}: {symptom} from {since} to {until}{explanation}")

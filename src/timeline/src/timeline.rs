@@ -20,6 +20,8 @@ pub struct Timeline {
     pub(crate) end: Micros,
     /// The wall-clock start time, in microseconds since the Unix epoch. Set only for real clusters.
     pub wall_us: Option<u64>,
+    /// Whether outages and leaderless periods may have been longer than they appear.
+    pub(crate) is_lower_bound: bool,
     pub(crate) members: Vec<Lane>,
     /// Consecutive periods that cover the whole timeline, each with one leader or with none.
     pub leaderships: Vec<Leadership>,
@@ -210,6 +212,12 @@ pub(crate) struct ViolationMarker {
 }
 
 impl Timeline {
+    /// Formats the duration of an outage or a leaderless period.
+    pub(crate) fn downtime_text(&self, micros: Micros) -> String {
+        let bound = if self.is_lower_bound { "at least " } else { "" };
+        format!("{bound}{}", format_duration(micros))
+    }
+
     /// The start and end of each period without a leader that came after the first election and
     /// lasted at least `duration_min`.
     pub(crate) fn leaderless(&self, duration_min: Micros) -> Vec<(Micros, Micros)> {

@@ -12,6 +12,7 @@ use rand::SeedableRng;
 use rand::distr::{Alphanumeric, SampleString};
 use rand::rngs::StdRng;
 use serde_json::Value;
+use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
@@ -48,7 +49,7 @@ pub(crate) fn run_inside(name: &str) -> ExitCode {
 
 /// The follower's existing connections keep working.
 fn connected_follower() -> Result<()> {
-    let mut cluster = start(&[&SHORT_LOG[..], &LONG_TIMEOUTS].concat())?;
+    let mut cluster = start(&settings::server(), &[&SHORT_LOG[..], &LONG_TIMEOUTS].concat())?;
     let leader = find_leader(&cluster)?;
     let follower = (leader + 1) % 3;
 
@@ -63,7 +64,7 @@ fn connected_follower() -> Result<()> {
 
 /// The follower has no connection of its own, and needs a snapshot of several HTTP/2 windows.
 fn restarted_follower() -> Result<()> {
-    let mut cluster = start(&SHORT_LOG)?;
+    let mut cluster = start(&settings::server(), &SHORT_LOG)?;
     let leader = find_leader(&cluster)?;
     let follower = (leader + 1) % 3;
 
@@ -79,8 +80,9 @@ fn restarted_follower() -> Result<()> {
     check_catches_up(&mut cluster, leader, follower)
 }
 
-fn start(flags: &[&str]) -> Result<Cluster> {
-    let mut cluster = Cluster::prepare(&settings::server(), 3, flags)?;
+/// Starts three members, each in its own network namespace.
+pub(super) fn start(binary: &Path, flags: &[&str]) -> Result<Cluster> {
+    let mut cluster = Cluster::prepare(binary, 3, flags)?;
     for (index, member) in cluster.members.iter_mut().enumerate() {
         member.client_url = format!("http://{}:2379", network::address(index));
         member.peer_url = format!("http://{}:2380", network::address(index));
@@ -128,7 +130,7 @@ fn check_catches_up(cluster: &mut Cluster, leader: usize, follower: usize) -> Re
     retry(wait, || put(cluster, leader, "dg=="))
 }
 
-fn find_leader(cluster: &Cluster) -> Result<usize> {
+pub(super) fn find_leader(cluster: &Cluster) -> Result<usize> {
     let is_leader = |member: &usize| {
         status(cluster, *member)
             .is_ok_and(|status| status["leader"] == status["header"]["member_id"])
@@ -140,7 +142,7 @@ fn status(cluster: &Cluster, member: usize) -> Result<Value> {
     post(cluster, member, "/v3/maintenance/status", "{}")
 }
 
-fn put(cluster: &Cluster, member: usize, base64_value: &str) -> Result<()> {
+pub(super) fn put(cluster: &Cluster, member: usize, base64_value: &str) -> Result<()> {
     let request = format!(r#"{{"key":"aw==","value":"{base64_value}"}}"#);
     post(cluster, member, "/v3/kv/put", &request).map(drop)
 }

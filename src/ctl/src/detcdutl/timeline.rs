@@ -1,18 +1,17 @@
-//! `detcdutl timeline`: reconstructs what happened to a cluster from its flight recordings, as text
-//! and as an HTML page.
+//! `detcdutl timeline`: reconstructs what happened to a cluster from its flight recordings or etcd
+//! logs, as text and as an HTML page.
 
 use crate::local_error::prefixed;
 use anyhow::Result;
 use clap::Args;
 use detcd_env::RealDisk;
 use detcd_env::escape::printable;
-use detcd_timeline::diagnosis::diagnose;
-use detcd_timeline::recording::read;
-use detcd_timeline::{PAGE_FILE, build_timeline, merge, page, render_text};
+use detcd_timeline::{Input, PAGE_FILE, page, render_text};
+use std::fs::File;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-/// Show leader changes and faults from members' flight recordings.
+/// Show leader changes and faults from flight recordings or etcd logs.
 ///
 /// The members may be running. Times are in UTC, formatted as in the logs. Recordings from a subset
 /// of the members are sufficient, because each member also records its view of its peers.
@@ -20,7 +19,7 @@ use std::path::PathBuf;
 #[group(skip)]
 pub(crate) struct Timeline {
     /// Data directories or their parent, copied flight directories or their files, or a file
-    /// written by `detcdctl timeline --save`.
+    /// written by `detcdctl timeline --save`. For etcd 3.5 to 3.7, JSON logs or their directory.
     #[arg(value_name = "DIR|FILE", required = true)]
     recordings: Vec<PathBuf>,
     /// Also write the timeline as a self-contained HTML page.
@@ -39,14 +38,14 @@ pub(crate) async fn run(args: &Timeline) -> Result<()> {
     }
 
     // An error may contain a file name from a directory listing.
-    let observations =
-        read(&RealDisk::blocking(), &args.recordings, |skipped| eprintln!("Warning: {skipped}"))
-            .await
-            .map_err(|error| {
-                let text = printable(&error.to_string());
-                anyhow::Error::new(error).context(text)
-            })?;
-    let timeline = build_timeline(&merge(&observations, &diagnose(&observations)));
+    let warn = |skipped| eprintln!("Warning: {skipped}");
+    let input = Input::read(&RealDisk::blocking(), File::open, &args.recordings, warn)
+        .await
+        .map_err(|error| {
+            let text = printable(&error.to_string());
+            anyhow::Error::new(error).context(text)
+        })?;
+    let timeline = input.into_timeline();
 
     let mut text = render_text(&timeline);
     if let Some(path) = &args.page {

@@ -1,5 +1,6 @@
 //! Tests that the tools identify the cause of an ongoing outage in a real cluster.
 
+mod etcd_logs;
 mod files;
 
 use crate::{WAIT, run, split_args, start, stdout_of};

@@ -123,7 +123,7 @@ pub struct Cause {
 }
 
 impl Cause {
-    pub(super) fn of_member(
+    pub(crate) fn of_member(
         kind: CauseKind,
         member: usize,
         period: Period,
@@ -133,7 +133,7 @@ impl Cause {
         Cause { kind, members, links: Vec::new(), from: period.start, to: period.end, evidence }
     }
 
-    pub(super) fn of_links(
+    pub(crate) fn of_links(
         kind: CauseKind,
         links: Vec<(usize, usize)>,
         period: Period,

@@ -20,6 +20,7 @@ mod tests;
 
 pub use cause::{Cause, CauseKind};
 pub use members::MemberList;
+pub(crate) use quorum::lost_quorums;
 
 use crate::periods::{Period, Periods, SECOND};
 use crate::record::{CommitStall, FailedWrites, Isolation, StallReason};

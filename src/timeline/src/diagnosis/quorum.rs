@@ -21,6 +21,17 @@ pub(super) struct Quorums<'a> {
     has_membership_change: bool,
 }
 
+/// Returns the periods of quorum loss, given faults that each exclude their member or links from
+/// replication throughout.
+pub(crate) fn lost_quorums(
+    observations: &Observations,
+    member_list: &MemberList,
+    blockers: Vec<Cause>,
+) -> Vec<CommitStall> {
+    let has_membership_change = observations.has_membership_change();
+    Quorums { observations, member_list, blockers, has_membership_change }.lost()
+}
+
 impl<'a> Quorums<'a> {
     pub(super) fn of(
         observations: &'a Observations,

@@ -27,6 +27,15 @@ pub enum SkipReason {
     /// The subdirectory can't be listed.
     #[error("skipped: {0}")]
     Unreadable(io::Error),
+    /// The other files are etcd logs, but this one is not.
+    #[error("skipped, because it has no JSON log lines of etcd")]
+    NotALog,
+    /// No line of this etcd log identifies its writer.
+    #[error(
+        "skipped, because no line states the member's ID; save a longer period, or join the file \
+         with that member's other logs"
+    )]
+    NoMemberId,
     /// Some lines are torn, damaged, or of an unknown kind.
     #[error(transparent)]
     Lines(UnreadLines),

@@ -251,13 +251,13 @@ fn fill_disk() -> io::Result<()> {
     }
 }
 
-fn delay_syncs(pids: &[u32], delay: &str) -> io::Result<Vec<Strace>> {
+pub(in crate::faults) fn delay_syncs(pids: &[u32], delay: &str) -> io::Result<Vec<Strace>> {
     let effect = format!("delay_enter={delay}");
     pids.iter().map(|pid| Strace::attach(*pid, SYNCS, &effect)).collect()
 }
 
 /// An strace process attached to a member. It exits when the member does, if not before.
-struct Strace {
+pub(in crate::faults) struct Strace {
     process: Child,
     log_path: String,
 }
@@ -275,7 +275,7 @@ impl Strace {
         Ok(Strace { process, log_path })
     }
 
-    fn detach(mut self) -> Result<()> {
+    pub(in crate::faults) fn detach(mut self) -> Result<()> {
         network::run(&format!("kill -TERM {}", self.process.id()))?;
         self.process.wait()?;
 

@@ -11,7 +11,7 @@
 //! | `DETCD_VERBOSE=true` | print request errors |
 //! | `REWRITE=1` | write the table into its page, if all rows were measured |
 
-mod fault;
+pub(super) mod fault;
 mod observer;
 mod table;
 mod testbed;

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// A scratch directory with the recordings `m1.jsonl` and `m2.jsonl`, removed on drop.
-struct Recordings(PathBuf);
+pub(super) struct Recordings(pub(super) PathBuf);
 
 impl Recordings {
-    fn new() -> Recordings {
+    pub(super) fn new() -> Recordings {
         let recordings = Recordings(scratch_dir("recordings").unwrap());
         for name in ["m1", "m2"] {
             recordings.write(&format!("{name}.jsonl"), recording(name));
@@ -18,11 +18,11 @@ impl Recordings {
         recordings
     }
 
-    fn write(&self, name: &str, contents: impl AsRef<[u8]>) {
+    pub(super) fn write(&self, name: &str, contents: impl AsRef<[u8]>) {
         fs::write(self.0.join(name), contents).unwrap();
     }
 
-    fn timeline(&self, args: &[&str]) -> Output {
+    pub(super) fn timeline(&self, args: &[&str]) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_detcdutl"));
         command.current_dir(&self.0).arg("timeline").args(args).run()
     }
@@ -53,7 +53,7 @@ fn recording(name: &str) -> String {
     lines.collect()
 }
 
-fn assert_fails(output: &Output, text: &str) {
+pub(super) fn assert_fails(output: &Output, text: &str) {
     assert!(!output.status.success() && output.stderr.contains(text), "{output}");
 }
 
