@@ -6,10 +6,12 @@
 
 mod commands;
 mod determinism;
+mod etcd_plan;
 mod histories;
 mod incident;
 mod instrumented;
 mod known_outages;
+mod real_outage;
 mod recorded;
 mod run;
 mod scenario;

@@ -2,14 +2,13 @@
 
 use crate::run;
 use anyhow::{Context, Result};
-use detcd_env::RealDisk;
 use detcd_env::escape::printable;
 use detcd_env::text::decode;
 use detcd_env::utc;
 use detcd_timeline::diagnosis::diagnose;
 use detcd_timeline::record::{EventKind, Record};
-use detcd_timeline::{Timeline, build_timeline, format_duration, merge, recording};
-use futures::executor::block_on;
+use detcd_timeline::recording::Observations;
+use detcd_timeline::{Timeline, build_timeline, etcd_logs, format_duration, merge};
 use sim_check::expectation;
 use sim_plan::Plan;
 use sim_plan::replan::{SEEDS, replan};
@@ -17,12 +16,12 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Prefix of the plan file line that lists the real names of m0, m1, etc. as a JSON array.
 pub(crate) const NAMES_PREFIX: &str = "# names: ";
 
-/// Whether a path names recordings, and not a plan.
+/// Whether a path names recordings or logs, and not a plan.
 pub(crate) fn is_recording(path: &Path) -> bool {
     // A pipe can be read only once, so it must not be sampled.
     if !path.is_file() {
@@ -33,18 +32,16 @@ pub(crate) fn is_recording(path: &Path) -> bool {
     let mut head = Vec::new();
     let read = File::open(path).and_then(|file| decode(file).take(4096).read_to_end(&mut head));
     read.is_ok() && head.trim_ascii_start().starts_with(b"{")
+        || File::open(path).is_ok_and(etcd_logs::is_log)
 }
 
-/// Returns an incident file: a comment on the replay's accuracy, and a plan that expects the
-/// replayed outage. `timeout_ms` is the timeout of the real clients, if known. Prints progress and
-/// warnings to stderr.
-pub(crate) fn plan_text(paths: &[PathBuf], timeout_ms: Option<u64>) -> Result<String> {
-    let observations = block_on(recording::read(&RealDisk::blocking(), paths, warn_of_skipped))?;
-    let diagnosis = diagnose(&observations);
-    let timeline = build_timeline(&merge(&observations, &diagnosis));
+/// Returns a comment on the replay's accuracy, and a plan that expects the replayed outage.
+pub(crate) fn plan_text(observations: &Observations, timeout_ms: Option<u64>) -> Result<String> {
+    let diagnosis = diagnose(observations);
+    let timeline = build_timeline(&merge(observations, &diagnosis));
 
     let expectations = RefCell::new(BTreeMap::new());
-    let mut replan = replan(&observations, &diagnosis, &timeline, timeout_ms, &|plan| {
+    let mut replan = replan(observations, &diagnosis, &timeline, timeout_ms, &|plan| {
         let record = simulate(plan)?;
         expectations.borrow_mut().insert(plan.seed, expectation::derive(plan, &record));
         Ok(report_outage(&record))
@@ -67,12 +64,13 @@ pub(crate) fn plan_text(paths: &[PathBuf], timeout_ms: Option<u64>) -> Result<St
         eprintln!("WARNING: {warning}.");
         text += &format!("# WARNING: {warning}.\n");
     }
-    let names = serde_json::to_string(names)?;
-    Ok(format!("{text}\n{NAMES_PREFIX}{names}\n{}", replan.plan.to_short_toml()))
+    with_plan(&text, names, &replan.plan)
 }
 
-fn warn_of_skipped(skipped: recording::Skipped) {
-    eprintln!("WARNING: {skipped}.");
+/// Completes an incident file that begins with `comment`.
+pub(crate) fn with_plan(comment: &str, names: &[String], plan: &Plan) -> Result<String> {
+    let names = serde_json::to_string(names)?;
+    Ok(format!("{comment}\n{NAMES_PREFIX}{names}\n{}", plan.to_short_toml()))
 }
 
 fn simulate(plan: &Plan) -> Result<Record> {

@@ -4,13 +4,13 @@
 
 mod change;
 
-pub(crate) use change::{Change, take_timeout_ms};
+pub(crate) use change::{Change, Setting, check_flags, take};
 
 use crate::incident::{self, FAILURES, Incident};
 use crate::threads::WorkQueue;
 use crate::{run, threads};
 use anyhow::{Context, Result, bail};
-use change::{Setting, Value};
+use change::Value;
 use detcd_env::escape::printable;
 use detcd_timeline::record::{CallOutcome, Record};
 use detcd_timeline::{Micros, build_timeline, format_duration};

@@ -68,6 +68,34 @@ pub fn replan(
     timeout_ms: Option<u64>,
     run: &dyn Fn(&Plan) -> anyhow::Result<Timeline>,
 ) -> anyhow::Result<Replan> {
+    let Replan { mut plan, names, recorded, from, mut warnings, .. } =
+        draft(observations, diagnosis, timeline, timeout_ms)?;
+
+    let warm_up_us = warm_up_us(&plan);
+    let replayed = choose_seed(&mut plan, warm_up_us, recorded.total, run)?;
+    if replayed.total.abs_diff(recorded.total) > tolerance(&plan, recorded.total) {
+        warnings.push(format!(
+            "the replay is inaccurate: its downtime is {}, but the recorded downtime was {}",
+            format_duration(replayed.total),
+            format_duration(recorded.total)
+        ));
+        if timeout_ms.is_none() {
+            warnings.push(timeout_advice(&plan));
+        }
+    }
+    Ok(Replan { plan, names, recorded, replayed, from, warnings })
+}
+
+/// Like [`replan`], but runs nothing, so the seed is arbitrary and `replayed` is zero.
+///
+/// # Errors
+/// If no fault was recorded near the outage.
+pub fn draft(
+    observations: &Observations,
+    diagnosis: &Diagnosis,
+    timeline: &Timeline,
+    timeout_ms: Option<u64>,
+) -> anyhow::Result<Replan> {
     let start = diagnosis.start;
     let recordings = &observations.recordings;
     let outage = outage(diagnosis, timeline);
@@ -92,7 +120,7 @@ pub fn replan(
     // The plan begins early enough to elect a leader and transfer leadership to the recorded one.
     let mut plan = base_plan(recordings, members, timeout_ms);
     let election_us = plan.options.election_ms * 1_000;
-    let warm_up_us = 4 * election_us + 2_000_000;
+    let warm_up_us = warm_up_us(&plan);
     let from = first.from.saturating_sub(warm_up_us);
     let leader = match leader_before(timeline, first.from.saturating_sub(start)) {
         Some(recorded) => voters.binary_search(&recorded).ok(),
@@ -128,18 +156,12 @@ pub fn replan(
     let until = last.min(from + plan.duration_ms * 1_000);
     let is_covered = |one: &&Outage| start + one.from <= until && start + one.to > first.from;
     let recorded = Downtime::of(timeline.outages.iter().filter(is_covered));
-    let replayed = choose_seed(&mut plan, warm_up_us, recorded.total, run)?;
-    if replayed.total.abs_diff(recorded.total) > tolerance(&plan, recorded.total) {
-        warnings.push(format!(
-            "the replay is inaccurate: its downtime is {}, but the recorded downtime was {}",
-            format_duration(replayed.total),
-            format_duration(recorded.total)
-        ));
-        if timeout_ms.is_none() {
-            warnings.push(timeout_advice(&plan));
-        }
-    }
-    Ok(Replan { plan, names, recorded, replayed, from, warnings })
+    Ok(Replan { plan, names, recorded, replayed: Downtime::default(), from, warnings })
+}
+
+/// The time before a plan's first recorded fault.
+fn warm_up_us(plan: &Plan) -> Micros {
+    4 * plan.options.election_ms * 1_000 + 2_000_000
 }
 
 /// How much two runs of the same outage may differ in duration, since elections are randomized.

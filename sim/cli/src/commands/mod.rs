@@ -75,7 +75,7 @@ enum Command {
     Twice(Seed),
     /// Print the plan generated from a seed
     Plan(Seed),
-    /// Generate an incident from flight recordings
+    /// Generate an incident from flight recordings or etcd logs
     FromRecording(from_recording::FromRecordingArgs),
     /// Score the diagnosis of `detcdctl` on outages with known causes, and print it as Markdown
     Diagnosis {

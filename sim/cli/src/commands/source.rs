@@ -2,15 +2,16 @@
 
 use super::plan_args::PlanArgs;
 use crate::incident::Incident;
+use crate::real_outage::RealOutage;
 use crate::recorded;
-use crate::what_if::{self, Change};
+use crate::what_if::Change;
 use anyhow::Result;
 use clap::Args;
 use std::path::Path;
 
 #[derive(Args)]
 pub(super) struct Source {
-    /// A plan file, an incident such as no-leader-partition, or flight recordings
+    /// A plan file, an incident such as no-leader-partition, flight recordings, or etcd logs
     #[arg(required_unless_present = "seed", conflicts_with_all = ["seed", "PlanArgs"])]
     pub(super) file: Option<String>,
     /// Seed to generate the plan from
@@ -25,8 +26,7 @@ impl Source {
         self.incident_with(&mut Vec::new())
     }
 
-    /// For recordings, this takes the client timeout out of `changes`, because it then describes
-    /// the original outage.
+    /// For recordings, this takes the settings that describe the original outage out of `changes`.
     pub(super) fn incident_with(&self, changes: &mut Vec<Change>) -> Result<Incident> {
         match self.seed {
             Some(seed) => Ok(Incident::of_seed(self.plans.plans()?.generate(seed))),
@@ -34,8 +34,7 @@ impl Source {
                 let file = self.file.as_deref().expect("clap requires a file or a seed");
                 let path = Path::new(file);
                 if recorded::is_recording(path) {
-                    let timeout_ms = what_if::take_timeout_ms(changes);
-                    let text = recorded::plan_text(&[path.into()], timeout_ms)?;
+                    let text = RealOutage::read(&[path.into()], changes)?.plan_text()?;
                     return Ok(Incident::parse(path, &text)?);
                 }
                 Ok(Incident::read(file)?)

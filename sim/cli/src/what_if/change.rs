@@ -74,7 +74,7 @@ impl Setting {
         Setting::TimeoutMs,
     ];
 
-    fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Setting::ElectionMs => "election_ms",
             Setting::FsyncUs => "fsync_us",
@@ -189,7 +189,7 @@ fn parse_flag(name: &str, value: &str) -> Result<Value, InvalidChange> {
 }
 
 /// Runs the server's parser on the flags, so that a mistake is reported before any simulation.
-fn check_flags(options: &Options) -> Result<(), InvalidChange> {
+pub(crate) fn check_flags(options: &Options) -> Result<(), InvalidChange> {
     let mut args = vec![
         format!("--election-timeout={}", options.election_ms),
         format!("--heartbeat-interval={}", options.heartbeat_ms),
@@ -202,15 +202,17 @@ fn check_flags(options: &Options) -> Result<(), InvalidChange> {
     }
 }
 
-/// Removes the client timeout from `changes` and returns it, unless it is a list.
-pub(crate) fn take_timeout_ms(changes: &mut Vec<Change>) -> Option<u64> {
-    let mut timeout_ms = None;
-    changes.retain(|Change(values)| {
-        let [Value::Setting(Setting::TimeoutMs, value)] = values[..] else { return true };
-        timeout_ms = Some(value);
-        false
+/// Removes a setting from `changes` and returns its value, unless it is a list.
+pub(crate) fn take(changes: &mut Vec<Change>, setting: Setting) -> Option<u64> {
+    let mut taken = None;
+    changes.retain(|Change(values)| match values[..] {
+        [Value::Setting(named, value)] if named == setting => {
+            taken = Some(value);
+            false
+        }
+        _ => true,
     });
-    timeout_ms
+    taken
 }
 
 /// Returns every combination of the values in `changes`, or none if there are no changes.
