@@ -174,6 +174,10 @@ fn faults(sh: &Shell) -> Result {
     ignored(sh, "file_systems::").args(["--test-threads=1", "--nocapture"]).run()?;
     partitions(sh)?;
     external(sh, "firewall::").run()?;
+    for version in [tools::OLD_ETCD, tools::NEW_ETCD] {
+        let etcd = tools::etcd_release(sh, version)?.join("etcd");
+        external(sh, "etcd_logs::").env("DETCD_ETCD", etcd).run()?;
+    }
 
     // Use an optimized build, like etcd's. On a busy machine, a debug build would skew the results.
     use_release_and_new_etcd(sh)?;
