@@ -8,6 +8,7 @@ mod case;
 mod cpu_time;
 pub(crate) mod mutants;
 mod probe;
+mod unreached;
 
 use crate::threads;
 use anyhow::{Result, bail};
@@ -21,8 +22,12 @@ use std::time::Duration;
 /// A run that takes longer than this, in real time, is considered to hang.
 const RUN_MAX: Duration = Duration::from_secs(600);
 
-/// The mark bit set when a comparison's operands are equal. Must match
-/// `sim/instrument/src/switches.rs`.
+// The mark bits, which must match `sim/instrument/src/switches.rs`.
+/// A condition was true, or a statement was reached.
+const MARK_TRUE: u8 = 1;
+/// A condition was false.
+const MARK_FALSE: u8 = 2;
+/// The operands of a comparison were equal.
 const MARK_EQUAL: u8 = 4;
 
 /// The result of a run in the instrumented build.

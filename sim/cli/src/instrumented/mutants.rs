@@ -5,6 +5,7 @@
 //! Raft fuzzer seeds counts as one plan.
 
 use super::case::{Case, CaseResult};
+use super::unreached::Reach;
 use super::{MARK_EQUAL, cpu_time, exec_instrumented, on_threads, probe, run_probed};
 use crate::incident::{self, INCIDENTS, Incident};
 use crate::sweep::Plans;
@@ -34,7 +35,8 @@ const OUT_OF_TIME: [i32; 2] = [9, 24];
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Mutants to test: FILE:LINE sites, `known` with rows of sim/mutants.toml (default: all), or
-    /// `incidents` to check that each fails with its mutant. Defaults to a random sample
+    /// `incidents` to check that each fails with its mutant. Defaults to a random sample. With
+    /// `unreached`, list the sites that no plan reaches instead
     names: Vec<String>,
     /// Number of mutants to sample
     #[arg(long, default_value_t = 100)]
@@ -67,18 +69,18 @@ pub(crate) struct Args {
 }
 
 /// A place in the server's code that can become a mutant.
-struct Site {
-    number: usize,
+pub(super) struct Site {
+    pub(super) number: usize,
     /// FILE:LINE, or the row of a known bug.
-    place: &'static str,
+    pub(super) place: &'static str,
     /// For example `bound` for a comparison, or `known` for a bug of `sim/mutants.toml`.
-    kind: &'static str,
+    pub(super) kind: &'static str,
     text: &'static str,
 }
 
 impl Site {
     /// Parses a line of [`probe::SITES`]; `None` for an empty one.
-    fn parse(number: usize, line: &'static str) -> Option<Site> {
+    pub(super) fn parse(number: usize, line: &'static str) -> Option<Site> {
         let mut fields = line.split('\t');
         Some(Site { number, place: fields.next()?, kind: fields.next()?, text: fields.next()? })
     }
@@ -149,6 +151,9 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     if kind == "incidents" {
         return check_incidents(args);
     }
+    if kind == "unreached" {
+        return print_unreached(args);
+    }
 
     let sites = choose_sites(args)?;
     let clean_runs = run_all_clean(args)?;
@@ -171,6 +176,18 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     for (category, count) in totals {
         println!("{count:5} {category}");
     }
+    Ok(())
+}
+
+/// Runs `cargo sim mutants unreached`.
+fn print_unreached(args: &Args) -> Result<()> {
+    if let Some(name) = args.names.get(1) {
+        bail!("unexpected argument {name}: select files with --paths or --exclude");
+    }
+
+    let sites = sites_under_paths(args)?;
+    let clean_runs = run_all_clean(args)?;
+    print!("{}", Reach::new(sites, clean_runs.iter().map(|run| &run.marks[..])));
     Ok(())
 }
 
@@ -237,17 +254,11 @@ fn choose_sites(args: &Args) -> Result<Vec<Site>> {
         return select_by_name(known_bugs(), rows);
     }
 
-    let mut sites: Vec<Site> = all_sites().filter(|site| site.kind != "known").collect();
     if !args.names.is_empty() {
-        return select_by_name(sites, &args.names);
+        return select_by_name(generated_sites(), &args.names);
     }
 
-    for prefix in args.paths.iter().chain(&args.exclude) {
-        if !sites.iter().any(|site| site.place.starts_with(prefix)) {
-            bail!("no instrumented file starts with {prefix}");
-        }
-    }
-    sites.retain(|site| site.is_under(&args.paths) && !site.is_under(&args.exclude));
+    let mut sites = sites_under_paths(args)?;
     if let Some(file) = &args.exclude_tested {
         let output = files::read_to_string(file)?;
         sites.retain(|site| !site.is_listed_in(&output));
@@ -257,6 +268,24 @@ fn choose_sites(args: &Args) -> Result<Vec<Site>> {
     SimRng::new(args.seed, "mutants").shuffle(&mut sites);
     sites.truncate(args.sample);
     Ok(sites)
+}
+
+/// The sites that `--paths` and `--exclude` select. Fails if a prefix matches no site.
+fn sites_under_paths(args: &Args) -> Result<Vec<Site>> {
+    let mut sites = generated_sites();
+    for prefix in args.paths.iter().chain(&args.exclude) {
+        if !sites.iter().any(|site| site.place.starts_with(prefix)) {
+            bail!("no instrumented file starts with {prefix}");
+        }
+    }
+
+    sites.retain(|site| site.is_under(&args.paths) && !site.is_under(&args.exclude));
+    Ok(sites)
+}
+
+/// The sites that the instrumenter has found in the source.
+fn generated_sites() -> Vec<Site> {
+    all_sites().filter(|site| site.kind != "known").collect()
 }
 
 fn all_sites() -> impl Iterator<Item = Site> {
