@@ -11,7 +11,7 @@ use crate::lifecycle::Lifecycle;
 use crate::service::{Caller, KvService};
 use crate::state::State;
 use detcd_config::settings::AutoCompaction;
-use detcd_env::recorder;
+use detcd_env::{Threshold, recorder};
 use detcd_proto::Error;
 use detcd_proto::etcdserverpb::CompactionRequest;
 use std::collections::VecDeque;
@@ -19,11 +19,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The maximum interval between compactions, even for longer retention periods.
-const INTERVAL_MAX: Duration = Duration::from_secs(3600);
+const INTERVAL_MAX_MS: Threshold = Threshold::new("auto-compactor/interval-max-ms", 3_600_000, 700);
 /// How many times the current revision is sampled between two compactions.
 const SAMPLES_PER_INTERVAL: u32 = 10;
 /// How often compaction by revisions runs.
-const REVISION_INTERVAL: Duration = Duration::from_secs(300);
+const REVISION_INTERVAL_MS: Threshold =
+    Threshold::new("auto-compactor/revision-interval-ms", 300_000, 300);
+
+fn interval_max() -> Duration {
+    Duration::from_millis(INTERVAL_MAX_MS.get() as u64)
+}
 
 /// Decides when to compact, and up to which revision, if history is kept for a period.
 struct Periodic {
@@ -43,7 +48,7 @@ struct Periodic {
 
 impl Periodic {
     fn new(period: Duration, now: Duration) -> Periodic {
-        let later_interval = period.min(INTERVAL_MAX);
+        let later_interval = period.min(interval_max());
         let pause = (later_interval / SAMPLES_PER_INTERVAL).max(Duration::from_nanos(1));
         // Spanning N pauses takes N + 1 samples.
         let samples_max = period.as_nanos() / pause.as_nanos() + 1;
@@ -121,7 +126,7 @@ impl AutoCompactor {
         // Persist samples only for long retention periods, which restarts could keep from ever
         // elapsing. All long periods use the same sampling rate, so the samples remain valid if the
         // setting changes.
-        let saves_samples = period >= INTERVAL_MAX;
+        let saves_samples = period >= interval_max();
         if saves_samples && let Some(saved) = self.sample_file.load(self.state.revision()).await {
             periodic.resume(saved.into_iter());
         }
@@ -143,11 +148,14 @@ impl AutoCompactor {
         }
     }
 
-    /// Compacts all but the last `retained_revisions` revisions, every `REVISION_INTERVAL`.
+    /// Compacts all but the last `retained_revisions` revisions, every `REVISION_INTERVAL_MS`.
     async fn by_revisions(&self, retained_revisions: i64) {
         let mut last = 0;
         while self.lifecycle.stop_reason().is_none() {
-            self.context.clock.sleep(REVISION_INTERVAL).await;
+            self.context
+                .clock
+                .sleep(Duration::from_millis(REVISION_INTERVAL_MS.get() as u64))
+                .await;
             let revision = self.state.revision().saturating_sub(retained_revisions);
             if revision > 0 && revision != last && self.compact(revision).await {
                 last = revision;
