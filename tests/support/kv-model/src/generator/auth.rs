@@ -180,7 +180,7 @@ impl Generator {
         // With many roles, only permissions are revoked, so that the token stays valid.
         let first_kind = if self.has_many_roles { 4 } else { 0 };
         let name = user.to_string();
-        let revoke = match self.rng.between(first_kind, 6) {
+        let revoke = match self.rng.between(first_kind, 7) {
             0..=2 => change_password(user, PASSWORDS[1]),
             3 => Request::UserDelete(AuthUserDeleteRequest { name }),
             4 if role != ROOT => Request::RoleDelete(AuthRoleDeleteRequest { role: role.into() }),
@@ -189,6 +189,8 @@ impl Generator {
                 key: "a/".into(),
                 range_end: "d".into(),
             }),
+            // A grant replaces the role's permission on the same range, even with a narrower one.
+            6 if role != ROOT => grant(role, *self.rng.pick(&[Read, Write]), "a/", "d"),
             _ => Request::UserRevokeRole(AuthUserRevokeRoleRequest { name, role: role.into() }),
         };
         Revocation { user, grants, revoke, reuse: Vec::new() }
