@@ -21,6 +21,7 @@ pub enum Guarantee {
     OneCluster,
     // Watch guarantees, named as in etcd.
     Unique,
+    /// The production client resumes a watch without skipping or repeating an event.
     Resumable,
     Reliable,
     Bookmarkable,
@@ -31,6 +32,9 @@ pub enum Guarantee {
     TimelyExpiry,
     /// Locks and elections have one holder at a time, in the order of their queues.
     LockFencing,
+    /// The production client acquires a lock only if it is free, and reports its loss before the
+    /// lease can expire.
+    MutualExclusion,
     /// Corrupt state is detected, withheld from clients and replaced, while other members keep
     /// serving.
     CorruptionContained,

@@ -32,6 +32,10 @@ pub struct Workload {
     pub lock_clients: u64,
     /// Clients that request the lock simultaneously and leave together.
     pub lock_waiters: u64,
+    /// Production clients (`detcd-client`) that run resuming watches.
+    pub real_watch_clients: u64,
+    /// Production clients that keep sessions alive and contend for a lock.
+    pub real_lock_clients: u64,
     /// Clients that take backups, one at a time.
     pub backups: u64,
     /// Whether a continuous backup runs, with faults of its own (`runner/archive`).
@@ -129,6 +133,8 @@ impl Workload {
             lease_clients: *rng.pick(&[0, 0, 1, 2]),
             lock_clients: *rng.pick(&[0, 0, 0, 2, 3]),
             lock_waiters: generate_lock_waiters(seed),
+            real_watch_clients: 0,
+            real_lock_clients: 0,
             backups: u64::from(rng.chance(250)),
             archiver: SimRng::new(seed, "workload/archiver").chance(80),
             fuzz_clients: generate_fuzz_clients(seed, mode),

@@ -62,6 +62,7 @@ impl Plan {
         let context =
             PlanContext { seed, mode, size, duration_ms, is_dense: true, options: &plan.options };
         plan.actions = nemesis::generate_dense(&context, focus);
+        plan.add_real_clients(Some(focus));
 
         let mut rng = SimRng::new(seed, "post-heal checks");
         let mut shares = post_heal_check::DENSE_SHARES.into_iter();

@@ -18,6 +18,7 @@ pub mod options;
 pub mod outage;
 mod plan;
 pub mod post_heal_check;
+mod real_clients;
 pub mod replan;
 pub mod script;
 pub mod second_phase;

@@ -257,6 +257,7 @@ impl Plan {
         plan.apply_random_profile();
 
         plan.generate_actions(size);
+        plan.add_real_clients(/* focus */ None);
         plan.second_phase = Some(Phase::generate(seed, mode, &plan.options));
         plan.checks = plan.pick_checks(size);
 

@@ -1,18 +1,19 @@
 //! The loops behind `detcdctl lease keep-alive`, `lock`, `watch` and `make-mirror`, with the
 //! production client's failover and its default timeouts. Most of the faults depend on the seed.
+//!
+//! Mutual exclusion and exact watch events under random faults are checked by the sweep, in
+//! `sim/cluster/src/clients/real`.
 
-use detcd_client::{Config, KeyQueue, Mirror, MirrorError, ResumingWatch, Session, prefix_range};
+use detcd_client::{Config, KeyQueue, Mirror, MirrorError, ResumingWatch, Session};
 use sim_scenario::*;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// The default TTL of `detcdctl lock`.
 const TTL_SECS: i64 = 10;
 const TTL: Duration = secs(TTL_SECS as u64);
 const NO_DELAY: Duration = Duration::ZERO;
-
-type Shared<T> = Arc<Mutex<T>>;
 
 /// A client with all members as endpoints, on a machine of its own.
 fn machine(cluster: &Cluster, name: &str) -> Client {
@@ -134,51 +135,6 @@ fn lock_survives_the_isolation_of_each_member() {
 }
 
 #[test]
-fn holder_reports_its_loss_before_another_client_acquires_the_lock() {
-    Scenario::new().run(async |cluster| {
-        let holder: Shared<Option<&str>> = Shared::default();
-        let acquisitions: Shared<usize> = Shared::default();
-        let mut rng = cluster.rng();
-        let mut contenders = Vec::new();
-        for name in ["alice", "bob", "carol"] {
-            let holder = holder.clone();
-            let acquisitions = acquisitions.clone();
-            let mut rng = cluster.rng();
-            let contend = async move |config| {
-                let mut client = connect(config).await;
-                loop {
-                    let Some(mut session) = lock(&mut client).await else { continue };
-                    let other = holder.lock().unwrap().replace(name);
-                    assert_eq!(other, None, "{name} acquired a lock that is held");
-                    *acquisitions.lock().unwrap() += 1;
-
-                    let loss = timeout(secs(rng.between(1, 30)), session.lost()).await;
-                    *holder.lock().unwrap() = None;
-                    if loss.is_none() {
-                        // If the release times out, the lease expires instead.
-                        drop(KeyQueue::new(b"jobs").release(&mut client, session).await);
-                    }
-                }
-            };
-            contenders.push(machine(&cluster, name).spawn_real(NO_DELAY, contend));
-        }
-
-        for _ in 0..4 {
-            // The session allows for a leader whose clock is up to 1% fast.
-            cluster.clock_skew(cluster.leader().await, Skew::Rate(1.009));
-            sleep(millis(rng.between(0, 4_000))).await;
-
-            let victim = holder.lock().unwrap().unwrap_or("alice");
-            fail_any(&cluster, &machine(&cluster, victim), &mut rng).await;
-        }
-
-        // The lock still changes hands.
-        let before = *acquisitions.lock().unwrap();
-        eventually(secs(90), async || *acquisitions.lock().unwrap() > before).await;
-    });
-}
-
-#[test]
 fn holder_on_a_slow_link_keeps_the_lock_and_counts_the_ttl_from_its_request() {
     Scenario::new().run(async |cluster| {
         let holder = machine(&cluster, "holder");
@@ -192,6 +148,8 @@ fn holder_on_a_slow_link_keeps_the_lock_and_counts_the_ttl_from_its_request() {
         sleep(TTL * 2).await;
         assert!(!loss.is_finished());
 
+        // The session allows for a leader whose clock is up to 1% fast.
+        cluster.clock_skew(cluster.leader().await, Skew::Rate(1.009));
         for member in cluster.members() {
             cluster.partition_client(&holder, member);
         }
@@ -276,47 +234,6 @@ fn release_reports_a_revoked_lock_after_a_failover() {
         cluster.crash(0);
 
         assert!(!was_held.await);
-    });
-}
-
-#[test]
-fn resumed_watch_delivers_exactly_the_events_of_the_model() {
-    Scenario::new().run(async |cluster| {
-        let watcher = machine(&cluster, "watcher");
-        let received: Shared<Vec<(String, i64)>> = Shared::default();
-        let sink = received.clone();
-        watcher.spawn_real(NO_DELAY, async move |config| {
-            let (key, range_end) = prefix_range(&"data/".into());
-            let create = pb::WatchCreateRequest { key, range_end, ..Default::default() };
-            let mut watch = ResumingWatch::new(connect(config).await, create);
-            loop {
-                // A progress notification moves the revision at which the watch resumes.
-                let response = watch.next().await.unwrap();
-                if !response.events.is_empty() {
-                    watch.progress_requests().notify_one();
-                }
-
-                for kv in response.events.into_iter().filter_map(|event| event.kv) {
-                    let key = String::from_utf8(kv.key.into()).unwrap();
-                    sink.lock().unwrap().push((key, kv.mod_revision));
-                }
-            }
-        });
-        sleep(secs(1)).await;
-
-        write_during_faults(&cluster, &watcher).await;
-        cluster.client(0).put("data/~end", "").await.unwrap();
-
-        // The checkers compare this second watch with the reference model.
-        let mut checked = cluster.client(0).watch_from("data/", 1).await.unwrap();
-        let mut expected: Vec<(String, i64)> = Vec::new();
-        while expected.last().is_none_or(|(key, _)| key != "data/~end") {
-            let event = checked.next().await.unwrap();
-            expected.push((event.key, event.revision));
-        }
-
-        eventually(secs(60), async || received.lock().unwrap().last() == expected.last()).await;
-        assert_eq!(*received.lock().unwrap(), expected);
     });
 }
 

@@ -73,6 +73,9 @@ pub fn check(
     for stream in &history.streams {
         watch::check(history, &model, conditions, stream, coverage)?;
     }
+    for stream in &history.resuming_watches {
+        watch::check_resuming(&model, stream, coverage)?;
+    }
     for image in &history.images {
         images::check(&model, image, coverage)?;
     }

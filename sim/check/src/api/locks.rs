@@ -1,19 +1,20 @@
-//! Checks Lock and Election requests.
+//! Checks Lock and Election requests, and the locks of the production client.
 //!
-//! Both services queue their callers by creating a key `NAME/LEASE` for each one. The caller with
+//! All of them queue their callers by creating a key `NAME/LEASE` for each one. The caller with
 //! the oldest key holds the lock or leads the election.
 
 use crate::causes::conditions::Conditions;
 use crate::coverage::Coverage;
-use crate::guarantee::{Guarantee, Violation};
+use crate::guarantee::{DETAILS, Guarantee, Violation};
 use crate::history::calls::{Request, Response};
 use crate::history::rejections::rejection;
-use crate::history::{Call, History};
+use crate::history::{Call, History, HoldEnd, LockHold};
 use crate::model::{Model, State, queue_key};
 use bytes::Bytes;
 use detcd_proto::Error;
 use detcd_proto::mvccpb::KeyValue;
 use detcd_proto::v3electionpb::LeaderKey;
+use sim_machine::time::{Nanos, SECOND};
 use std::ops::Range;
 
 /// Errors indicating that a key is not in its queue.
@@ -52,6 +53,17 @@ pub(super) fn check(
 
     for announcements in &history.observed {
         checker.check_observer(announcements)?;
+    }
+
+    for hold in &history.lock_holds {
+        if let Some(reason) = checker.hold_contradiction(hold) {
+            let text = format!("the production client c{} {reason}{DETAILS}{hold:?}", hold.client);
+            return Err(Violation::new(Guarantee::MutualExclusion, Some(hold.time.end), text));
+        }
+        coverage.mark_exercised(Guarantee::MutualExclusion);
+        if checker.has_outlived_session(hold) {
+            coverage.reach("real client reported a lost lock before its lease expired");
+        }
     }
     Ok(())
 }
@@ -209,6 +221,61 @@ impl Checker<'_> {
         None
     }
 
+    /// Returns the reason that a client was wrong about holding a lock, if any.
+    ///
+    /// A lock has one holder at a time if each holder's key is the oldest in the queue, and stays
+    /// until its hold ends. That is checked even if no other client happened to take the lock.
+    fn hold_contradiction(&self, hold: &LockHold) -> Option<&'static str> {
+        if self.first_in_queue(&hold.name, hold.revision).as_ref() != Some(&hold.kv) {
+            return Some("acquired a lock that another client held");
+        }
+
+        let deletion = self.deleting_entry(&hold.kv.key, hold.revision);
+        let during_hold = deletion.filter(|index| self.history.entries[index].at <= hold.time.end);
+        let Some(index) = during_hold else {
+            return (hold.end == HoldEnd::KeyDeleted)
+                .then_some("gave up a lock that it still held");
+        };
+
+        // No client can protect its lock against a deletion or a revocation by another client.
+        if self.model.writes.contains_key(&index) || self.is_expiry_due_to_fast_clock(hold, index) {
+            return None;
+        }
+        Some("still held its lock after its lease expired, so the lock could have two holders")
+    }
+
+    /// Whether a member's clock ran fast enough to explain that entry `index` expired a lease
+    /// during its hold. A session allows for only 1% of drift.
+    ///
+    /// A hold must end less than one TTL after a renewal was sent. Between that renewal and the
+    /// expiry, some clock must therefore have counted a full TTL in less time.
+    fn is_expiry_due_to_fast_clock(&self, hold: &LockHold, index: u64) -> bool {
+        let leases = &self.model.states[index as usize - 1].leases;
+        let ttl: Nanos = leases[&hold.kv.lease].ttl_secs.unsigned_abs() * SECOND;
+
+        // Every call records the clocks, and this one began no later than the renewal.
+        let mut calls = self.history.calls.iter().map(|call| &call.context);
+        let Some(first) = calls.find(|call| call.called_at + ttl > hold.time.end) else {
+            return false;
+        };
+        let mut clocks = first.clocks.iter().zip(&self.history.entries[&index].clocks);
+        clocks.any(|(start, end)| end.saturating_sub(*start) >= ttl)
+    }
+
+    /// Whether a holder's lease expired after its client had reported the loss of its session.
+    fn has_outlived_session(&self, hold: &LockHold) -> bool {
+        let Some(index) = self.deleting_entry(&hold.kv.key, hold.revision) else { return false };
+        hold.end == HoldEnd::SessionLost
+            && !self.model.writes.contains_key(&index)
+            && self.history.entries[&index].at > hold.time.end
+    }
+
+    /// The index of the log entry that first deletes a key after `revision`.
+    fn deleting_entry(&self, key: &Bytes, revision: i64) -> Option<u64> {
+        let deleted = self.deletion_after(key, revision)?;
+        Some(self.model.states.partition_point(|state| state.revisions.newest < deleted) as u64)
+    }
+
     /// The first revision after `revision` in which a key is deleted.
     fn deletion_after(&self, key: &Bytes, revision: i64) -> Option<i64> {
         let mut versions = self.model.keys.versions.get(key)?.iter();
@@ -219,10 +286,7 @@ impl Checker<'_> {
     /// client asked for that and the lease did not expire. Such a bug occurs if the server cleans
     /// up after an earlier, abandoned call of the same client.
     fn is_deleted_without_request(&self, key: &Bytes, acquired: i64) -> bool {
-        let Some(deleted) = self.deletion_after(key, acquired) else { return false };
-        // Find the log entry that created the revision of the deletion.
-        let index =
-            self.model.states.partition_point(|state| state.revisions.newest < deleted) as u64;
+        let Some(index) = self.deleting_entry(key, acquired) else { return false };
         // A lease expiry is not in `writes`, and is a valid reason for the deletion.
         let Some(deletion) = self.model.writes.get(&index) else { return false };
 

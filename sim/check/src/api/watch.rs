@@ -38,6 +38,8 @@ struct Checker<'a> {
     compacted_ids: Vec<i64>,
     /// The position in `Stream::requests` right after the last create request with a response.
     next_request: usize,
+    /// Whether the caller is root and logs in by itself, so that its tokens are unknown.
+    is_root: bool,
 }
 
 /// The longest wait for a progress notification, in election timeouts. Members send one per
@@ -53,15 +55,7 @@ pub(super) fn check(
     coverage: &mut Coverage,
 ) -> Result<(), Violation> {
     let Stream { context, requests, responses, .. } = stream;
-    let states = model.local_states(context);
-    let mut checker = Checker {
-        model,
-        stream,
-        states,
-        watchers: BTreeMap::new(),
-        compacted_ids: Vec::new(),
-        next_request: 0,
-    };
+    let mut checker = Checker::new(model, stream);
 
     for (at, response) in responses {
         checker.check_response(response).map_err(|Finding { guarantee, reason }| {
@@ -126,6 +120,31 @@ pub(super) fn check(
     })
 }
 
+/// Checks that a watch of the production client has neither skipped nor repeated an event.
+pub(super) fn check_resuming(
+    model: &Model,
+    stream: &Stream,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    let Stream { context, requests, responses, .. } = stream;
+    let mut checker = Checker { is_root: true, ..Checker::new(model, stream) };
+
+    for (at, response) in responses {
+        checker.check_response(response).map_err(|Finding { reason, .. }| {
+            let text = format!(
+                "the production client c{} skipped or repeated an event{DETAILS}{reason}, but got \
+                 {response:?} after {requests:?}",
+                context.client
+            );
+            Violation::new(Guarantee::Resumable, Some(*at), text)
+        })?;
+        if !response.events.is_empty() {
+            coverage.mark_exercised(Guarantee::Resumable);
+        }
+    }
+    Ok(())
+}
+
 fn cancels(request: &RequestUnion, id: i64) -> bool {
     matches!(request, RequestUnion::CancelRequest(cancel) if cancel.watch_id == id)
 }
@@ -145,6 +164,18 @@ fn is_invalid(request: &WatchCreateRequest) -> bool {
 }
 
 impl<'a> Checker<'a> {
+    fn new(model: &'a Model, stream: &'a Stream) -> Checker<'a> {
+        Checker {
+            model,
+            stream,
+            states: model.local_states(&stream.context),
+            watchers: BTreeMap::new(),
+            compacted_ids: Vec::new(),
+            next_request: 0,
+            is_root: false,
+        }
+    }
+
     /// Checks the next response on the stream, and updates the watcher that it is for.
     fn check_response(&mut self, response: &WatchResponse) -> Verdict {
         let id = response.watch_id;
@@ -310,6 +341,10 @@ impl<'a> Checker<'a> {
 
     /// Whether the caller was permitted to read the keys of a watcher, at `revision` or later.
     fn may_read(&self, request: &WatchCreateRequest, revision: i64) -> bool {
+        if self.is_root {
+            return true;
+        }
+
         let context = &self.stream.context;
         let read = equivalent_read(request);
         let mut states = self.states.iter().filter(|state| state.revisions.newest >= revision);

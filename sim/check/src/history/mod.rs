@@ -38,6 +38,10 @@ pub struct History {
     /// All calls, in the order in which they began.
     pub calls: Vec<Call>,
     pub streams: Vec<Stream>,
+    /// The watches of the production client. Each is recorded as the single stream that it must
+    /// be indistinguishable from, however often it has reconnected.
+    pub resuming_watches: Vec<Stream>,
+    pub lock_holds: Vec<LockHold>,
     /// For each observer of an election, the announcements that it has received.
     pub observed: Vec<Vec<KeyValue>>,
     pub images: Vec<Image>,
@@ -200,6 +204,31 @@ pub struct Stream {
     pub is_slow: bool,
     /// The error that ended the stream; `None` if there was none, as when its client closed it.
     pub error: Option<String>,
+}
+
+/// A period in which the production client told its application that it held a lock.
+#[derive(Clone, Debug)]
+pub struct LockHold {
+    pub client: u64,
+    /// The name of the lock.
+    pub name: Bytes,
+    /// The holder's key in the lock's queue.
+    pub kv: KeyValue,
+    /// The revision at which the client found that its key was the oldest.
+    pub revision: i64,
+    pub time: Range<Nanos>,
+    pub end: HoldEnd,
+}
+
+/// Why an application stopped acting as the holder of a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HoldEnd {
+    /// It had finished its work.
+    Finished,
+    /// The client reported that the lease was gone, or might expire.
+    SessionLost,
+    /// The client reported that the holder's key was deleted.
+    KeyDeleted,
 }
 
 /// The contents of a backup or a checkpoint, as the simulator has read it back.

@@ -5,7 +5,7 @@
 //! pass through admission control and the audit log.
 
 mod balancer;
-mod real_client;
+pub(crate) mod real_client;
 mod recording;
 mod watch_stream;
 
@@ -123,6 +123,11 @@ impl Caller {
             balancer: Arc::default(),
             endpoints: None,
         }
+    }
+
+    /// Another caller with the same number, for a second task of this client.
+    pub(crate) fn twin(&self) -> Caller {
+        Caller::numbered(&self.cluster, self.client)
     }
 
     /// A new client with the same login, timeout and end, for concurrent calls. It has its own

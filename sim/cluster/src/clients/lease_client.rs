@@ -19,6 +19,9 @@ use tonic::Status;
 /// How long the leader's disk stalls while a lease is replaced.
 const APPLY_DELAY: Duration = Duration::from_millis(80);
 
+/// The number of leases that [`abandon_many`] grants.
+const ABANDONED_LEASES: usize = 24;
+
 /// A long-lived keep-alive stream.
 struct KeepAliveStream {
     requests: mpsc::UnboundedSender<LeaseKeepAliveRequest>,
@@ -99,6 +102,28 @@ async fn replace_at_expiry(caller: &mut Caller, member: usize, id: i64) {
         let put = put_with_lease(caller, id);
         caller.pipeline(member, vec![requests::revoke(id), grant, put]);
     }
+}
+
+/// Grants many leases concurrently and never renews them, as when a rack of clients loses power.
+/// They expire in one log entry, which has more revisions than a member publishes in one step.
+pub(super) async fn abandon_many(mut caller: Caller) {
+    if !caller.pause(300..=1_000).await {
+        return;
+    }
+
+    let member = caller.random_member();
+    let holders = (0..ABANDONED_LEASES).map(|number| {
+        let mut holder = caller.share(member);
+        async move {
+            let Some((lease, _)) = holder.grant(member, /* id */ 0, /* ttl */ 1).await else {
+                return;
+            };
+            let key = format!("a/holder {number}").into();
+            let put = PutRequest { key, lease, ..Default::default() };
+            drop(holder.call(member, Request::Put(put)).await);
+        }
+    });
+    futures::future::join_all(holders).await;
 }
 
 fn put_with_lease(caller: &mut Caller, lease: i64) -> Request {

@@ -15,6 +15,7 @@ pub mod membership;
 pub mod metrics;
 pub mod operator;
 mod pinned;
+mod real;
 pub(crate) mod scraper;
 pub mod stale_read_probe;
 pub mod watcher;
@@ -46,6 +47,13 @@ pub fn start(cluster: &Cluster) {
         cluster.spawn_client(fuzz_client::run);
     }
 
+    for _ in 0..workload.real_watch_clients {
+        cluster.spawn_client(real::watch::run);
+    }
+    for _ in 0..workload.real_lock_clients {
+        cluster.spawn_client(real::lock::run);
+    }
+
     if workload.probe_ms > 0 {
         cluster.spawn_client(write_probe::run);
     }
@@ -57,9 +65,14 @@ pub fn start(cluster: &Cluster) {
     }
 
     // The remaining clients would interfere with a script, for example by deleting its keys.
-    if cluster.plan().is_scripted {
-        return;
+    if !cluster.plan().is_scripted {
+        start_implied(cluster);
     }
+}
+
+/// Starts the clients that follow from the plan's seed, options and condition.
+fn start_implied(cluster: &Cluster) {
+    let workload = &cluster.plan().workload;
     if !cluster.plan().options.quotas.is_empty() {
         cluster.spawn_client(operator::run);
     }
@@ -79,6 +92,14 @@ pub fn start(cluster: &Cluster) {
     } else if SimRng::new(cluster.plan().seed, "workload/scraper").chance(200) {
         cluster.spawn_client(scraper::run);
         cluster.spawn_client(hostile::run);
+    }
+
+    let mut rng = SimRng::new(cluster.plan().seed, "workload/rare events");
+    if rng.chance(100) && workload.lease_clients > 0 && workload.watchers > 0 {
+        cluster.spawn_client(lease_client::abandon_many);
+    }
+    if rng.chance(30) && workload.weights.any > 0 {
+        cluster.spawn_client(operator::downgrade);
     }
 }
 

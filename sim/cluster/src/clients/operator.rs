@@ -1,9 +1,10 @@
-//! The operator, who handles quotas and alarms as the runbook says, during the faults and after
-//! them.
+//! The operator, who handles quotas, alarms, downgrades and leadership transfers as the runbook
+//! says, during the faults and after them.
 
 use crate::caller::Caller;
-use detcd_proto::etcdserverpb::MoveLeaderRequest;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_proto::etcdserverpb::downgrade_request::DowngradeAction;
+use detcd_proto::etcdserverpb::{DowngradeRequest, MoveLeaderRequest};
 use sim_check::causes::Cause;
 use sim_check::causes::ledger::ALL;
 use sim_check::guarantee::Guarantee;
@@ -55,6 +56,29 @@ async fn alarmed_members(caller: &mut Caller, member: usize) -> Vec<u64> {
     match caller.call(member, requests::space_alarm(AlarmAction::Get, 0)).await {
         Ok(Response::Alarm(listed)) => listed.alarms.iter().map(|alarm| alarm.member_id).collect(),
         _ => Vec::new(),
+    }
+}
+
+/// Validates, starts and cancels a downgrade. Only the previous minor version is a valid target.
+pub(super) async fn downgrade(mut caller: Caller) {
+    use DowngradeAction::{Cancel, Enable, Validate};
+    const TOO_OLD: &str = "3.4";
+
+    let steps = [(Enable, TOO_OLD), (Enable, "3.6"), (Validate, "3.6"), (Cancel, "")];
+    for (action, version) in steps {
+        caller.pause(1..=700).await;
+        let member = caller.random_member();
+        let request = DowngradeRequest { action: action.into(), version: version.into() };
+
+        // The model does not predict these rejections, so the call is exempt from fault accounting.
+        let outcome =
+            caller.requiring_leader(member).call(member, Request::Downgrade(request)).await;
+        if outcome.is_ok() && version == TOO_OLD {
+            let text = format!("m{member} accepted a downgrade to {version}");
+            caller.event_log().fail(Guarantee::SafeUpgrade, text);
+        } else if outcome.is_ok() && action == Enable {
+            caller.event_log().reach("downgrade started");
+        }
     }
 }
 

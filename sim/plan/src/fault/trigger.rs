@@ -80,10 +80,17 @@ pub enum TriggerEvent {
     DiskFull,
     /// A member is shutting down.
     Stopped,
+    /// A production client has connected to a member, and not for the first time.
+    ClientReconnected,
+    /// A production client has received the confirmation of a new or resumed watch.
+    WatchCreated,
+    /// A production client has held a lock for a while, and intends to keep it for another second.
+    LockHeld,
 }
 
 /// Per-mille probability that a plan has a fault triggered by each event kind. Rare events get high
-/// probabilities because most runs never produce them.
+/// probabilities because most runs never produce them. `real_clients.rs` generates the faults
+/// that follow the events of production clients.
 pub(crate) const SHARES: &[(TriggerEvent, u64)] = &[
     (TriggerEvent::Started, 80),
     (TriggerEvent::Candidacy, 20),
