@@ -30,6 +30,7 @@ pub(crate) const CI: &[Stage] = &[
         // Unlike the seeds in `cargo test`, these write many keys and large values.
         Ok(cmd!(sh, "cargo sim run --mode store --first 500 --seeds 500").run()?)
     }),
+    stage("application", 30, crate::application::run),
     stage("cluster", 40, |sh| Ok(cmd!(sh, "cargo test --test cluster").run()?)),
     stage("load", 10, |sh| Ok(cmd!(sh, "cargo test --package=load").run()?)),
     stage("selection", 15, selection::check),

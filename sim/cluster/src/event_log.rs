@@ -133,6 +133,8 @@ pub struct EventLog {
     pub root_password: Option<String>,
     /// Whether the run is a scenario.
     pub is_scripted: bool,
+    /// Whether the scenario has started an application, whose requests no checker can predict.
+    pub has_application: bool,
     /// The names that a script has given to its clients, by client number.
     pub client_names: BTreeMap<u64, String>,
     /// The number of requests that a script has sent.
@@ -210,6 +212,7 @@ impl SharedEventLog {
             root_token: None,
             root_password: None,
             is_scripted: false,
+            has_application: false,
             client_names: BTreeMap::new(),
             scripted_requests: 0,
             earlier_histories: Vec::new(),
@@ -279,6 +282,9 @@ impl SharedEventLog {
     pub fn record_violation(&self, violation: Violation) {
         let at = self.now();
         let mut event_log = self.lock();
+        if event_log.has_application && !violation.guarantee.holds_for_any_client() {
+            return;
+        }
         event_log
             .trace
             .line(at, format_args!("VIOLATION {:?} {}", violation.guarantee, violation.text));

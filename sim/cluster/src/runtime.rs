@@ -1,6 +1,6 @@
 //! Prepares the simulated runtime for a run.
 
-use crate::launcher::logs::ProcessLogs;
+use crate::launcher::logs;
 use crate::network::gateway;
 use detcd_env::Threshold;
 use madsim::Config;
@@ -22,7 +22,7 @@ const OVERRUN_MAX: Duration = Duration::from_secs(600);
 pub fn run(plan: &Plan, simulation: impl Future<Output = Outcome>) -> Outcome {
     let thresholds = lower_thresholds(plan.options.thresholds);
     let limit = Duration::from_millis(plan.duration_ms) + OVERRUN_MAX;
-    let mut outcome = runtime(plan, limit).block_on(simulation);
+    let mut outcome = block_on(plan, limit, simulation);
 
     // List the lowered thresholds after the trace. They are known only once servers have read them.
     let lowered = thresholds.take().into_iter();
@@ -30,16 +30,14 @@ pub fn run(plan: &Plan, simulation: impl Future<Output = Outcome>) -> Outcome {
     outcome
 }
 
-/// The simulated runtime for a plan. It panics once `limit` of simulated time has passed.
-pub fn runtime(plan: &Plan, limit: Duration) -> Runtime {
+/// Runs `simulation` in a new runtime, which panics once `limit` of simulated time has passed.
+pub fn block_on<T>(plan: &Plan, limit: Duration, simulation: impl Future<Output = T>) -> T {
     static PREPARED: Once = Once::new();
     PREPARED.call_once(|| {
         // One-time initialization runs on its own thread. On this thread it would consume random
         // numbers of the first run, which would then differ from a repetition.
         let prepared = std::thread::Builder::new().spawn(gateway::prepare);
         prepared.expect("failed to spawn a thread").join().expect("the descriptors are valid");
-
-        tracing::subscriber::set_global_default(ProcessLogs).expect("subscriber is already set");
     });
 
     let mut config = Config::default();
@@ -48,7 +46,8 @@ pub fn runtime(plan: &Plan, limit: Duration) -> Runtime {
 
     let mut runtime = Runtime::with_seed_and_config(plan.seed, config);
     runtime.set_time_limit(limit);
-    runtime
+    let _subscribed = logs::subscribe();
+    runtime.block_on(simulation)
 }
 
 /// Lowers random thresholds of all servers on this thread. Each lowered value is added to the

@@ -117,9 +117,24 @@ impl Faults {
         })
     }
 
+    /// Tracks a fault on a machine that is not a member. `like` gives it its class, and `apply` puts
+    /// it into effect. Returns its number for [`end`](Self::end).
+    pub fn begin_outside(&self, like: Fault, words: String, apply: impl FnOnce() -> Undo) -> usize {
+        self.start_on(Vec::new(), like, words, |_| apply())
+    }
+
     /// Announces a fault, puts it into effect with `apply`, and returns its number.
     fn start(&self, fault: Fault, words: String, apply: impl FnOnce(&Cluster) -> Undo) -> usize {
-        let members = self.members_of(&fault);
+        self.start_on(self.members_of(&fault), fault, words, apply)
+    }
+
+    fn start_on(
+        &self,
+        members: Vec<usize>,
+        fault: Fault,
+        words: String,
+        apply: impl FnOnce(&Cluster) -> Undo,
+    ) -> usize {
         let number = self.cluster.add_scripted_fault(&fault);
         self.cluster.event_log().line(format_args!("nemesis {words}"));
         schedule::announce(&self.cluster, number, &fault, words.clone(), members.clone());

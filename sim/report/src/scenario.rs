@@ -1,5 +1,6 @@
 //! Runs the scenario of a `#[test]` function on its seeds, and reports its failures.
 
+use crate::files;
 use crate::isolation::isolated;
 use crate::page::{self, PAGES};
 use crate::seeds;
@@ -92,7 +93,7 @@ fn run_seeds(
         if args.prints_trace() {
             println!("\n# {name}, seed {seed}");
             args.options.print_trace(&outcome);
-            println!("timeline: {}", write_page(name, &outcome, args));
+            println!("timeline: {}", write_page(name, &outcome, args)?);
         }
 
         let Some(violation) = &outcome.violation else { continue };
@@ -117,35 +118,77 @@ fn run_seeds(
     }
 }
 
-/// The seed, command and timeline of a failure. `traced` is the same run with its full trace.
+/// The seed, command and files of a failure. `traced` is the same run with its full trace.
 fn how_to_debug(name: &str, outcome: &Outcome, traced: &Outcome, args: &Args) -> Result<String> {
     let seed = outcome.plan.seed;
-    let alias = if is_dev_build()? { "sim-dev" } else { "sim" };
-    let mut text = format!(
-        "    seed: {seed}\n  repeat: cargo {alias} scenario {name} --seed {seed} --trace\n\
-         timeline: {}",
-        write_page(name, traced, args)
-    );
+    let mut text = format!("    seed: {seed}\n  repeat: {}", repeat_command(name, seed)?);
+    text += &format!("\ntimeline: {}", write_page(name, traced, args)?);
+    if !is_our_package() {
+        let path = pages_dir()?.join(format!("{}.trace", file_stem(name, seed)));
+        files::write(&path, args.options.select(&traced.trace))?;
+        text += &format!("\n   trace: {}", path.display());
+    }
+
     if traced.trace_hash != outcome.trace_hash {
         text += "\n warning: the repetition differs; the script is not deterministic";
     }
     Ok(text)
 }
 
+/// Whether the running test is one of detcd's own, which `cargo sim` can repeat.
+fn is_our_package() -> bool {
+    env::var_os("CARGO_MANIFEST_DIR").is_none_or(|dir| Path::new(&dir).starts_with(source_root()))
+}
+
+/// The command that runs the test `name` with only this seed.
+fn repeat_command(name: &str, seed: u64) -> Result<String> {
+    if is_our_package() {
+        let alias = if is_dev_build()? { "sim-dev" } else { "sim" };
+        return Ok(format!("cargo {alias} scenario {name} --seed {seed} --trace"));
+    }
+
+    // Without RUSTFLAGS, the user's Cargo configuration has set `--cfg madsim`.
+    let mut command = format!("MADSIM_TEST_SEED={seed}");
+    if let Ok(flags) = env::var("RUSTFLAGS") {
+        command += &format!(" RUSTFLAGS='{}'", flags.replace('\'', r"'\''"));
+    }
+    command += &format!(" cargo test -p {}", env::var("CARGO_PKG_NAME")?);
+
+    // A test program is in `PROFILE/deps`.
+    let program = env::current_exe()?;
+    let profile = program.ancestors().nth(2).and_then(Path::file_name).unwrap_or_default();
+    if profile != "debug" {
+        command += &format!(" --profile {}", profile.display());
+    }
+    Ok(format!("{command} -- --exact {name} --include-ignored"))
+}
+
+/// The directory for the timelines of the running test, below its target directory.
+fn pages_dir() -> Result<PathBuf> {
+    if is_our_package() {
+        return Ok(source_root().join(PAGES));
+    }
+    let program = env::current_exe()?;
+    Ok(program.ancestors().nth(3).context("the test has no target directory")?.join("timelines"))
+}
+
+fn file_stem(name: &str, seed: u64) -> String {
+    format!("{}-seed-{seed}", name.replace("::", "-"))
+}
+
 /// Writes the timeline of a run, and returns its path or the reason why there is none.
-fn write_page(name: &str, outcome: &Outcome, args: &Args) -> String {
+fn write_page(name: &str, outcome: &Outcome, args: &Args) -> Result<String> {
     let seed = outcome.plan.seed;
     let Some(mut record) = outcome.record.clone() else {
-        return "none (the run panicked before the cluster had started)".to_string();
+        return Ok("none (the run panicked before the cluster had started)".to_string());
     };
     record.title = format!("Scenario {name}, seed {seed}");
 
-    let file = args.options.page_file(&format!("{}-seed-{seed}", name.replace("::", "-")));
-    let path = Path::new(PAGES).join(file);
-    match page::write(&record, outcome, &args.options, &source_root().join(&path)) {
-        Ok(_) => path.display().to_string(),
+    let path = pages_dir()?.join(args.options.page_file(&file_stem(name, seed)));
+    Ok(match page::write(&record, outcome, &args.options, &path) {
+        Ok(_) => path.strip_prefix(source_root()).unwrap_or(&path).display().to_string(),
         Err(error) => format!("none ({error})"),
-    }
+    })
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the outage in a new runtime. The history of its clients is not checked.
 pub fn examine(outage: &Outage) -> Examination {
-    runtime::runtime(&outage.plan, WINDOW).block_on(simulate(outage.clone()))
+    runtime::block_on(&outage.plan, WINDOW, simulate(outage.clone()))
 }
 
 /// Runs the plan's clients and faults, and fetches the recordings at both `examined_at_ms`.

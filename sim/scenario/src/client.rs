@@ -128,8 +128,7 @@ impl Client {
     #[must_use]
     #[track_caller]
     pub fn named(&self, name: &str) -> Client {
-        let is_word = name.chars().all(|char| char.is_alphanumeric() || "-_".contains(char));
-        assert!(is_word && !name.is_empty(), "a client's name must be one word, not {name:?}");
+        crate::machine::check_name(name);
         Client { machine: self.cluster.machine(name), ..self.clone() }
     }
 

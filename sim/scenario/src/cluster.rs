@@ -1,5 +1,6 @@
 //! The handle through which a script observes the cluster and runs concurrent tasks.
 
+use crate::application::AppMachine;
 use crate::machine::Machine;
 use crate::time::{DEFAULT_TIMEOUT, expect_within, millis, poll, sleep, timeout, until};
 use futures::FutureExt;
@@ -15,6 +16,7 @@ use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, Location};
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::sync::oneshot;
 
@@ -30,6 +32,7 @@ pub struct Cluster {
     pub(crate) faults: Rc<Faults>,
     /// The client machines, by name.
     machines: Rc<RefCell<BTreeMap<String, Rc<Machine>>>>,
+    pub(crate) apps: Rc<RefCell<Vec<Arc<AppMachine>>>>,
     tasks: Rc<RefCell<Vec<AbortHandle>>>,
     spawned: Rc<RefCell<Vec<Spawned>>>,
     /// The number of random number generators that the script has created.
@@ -48,6 +51,7 @@ impl Cluster {
         Cluster {
             faults: Rc::new(Faults::new(sim.clone())),
             machines: Rc::default(),
+            apps: Rc::default(),
             tasks: Rc::default(),
             spawned: Rc::default(),
             rng_count: Rc::default(),

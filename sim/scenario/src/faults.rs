@@ -13,8 +13,8 @@ use std::time::Duration;
 /// A fault that lasts until [`end`](Self::end) or [`Cluster::heal`] is called. Dropping the handle
 /// does not end it.
 pub struct ActiveFault {
-    faults: Rc<Faults>,
-    number: usize,
+    pub(crate) faults: Rc<Faults>,
+    pub(crate) number: usize,
 }
 
 impl ActiveFault {

@@ -8,6 +8,9 @@
 //! The scenarios are in `tests/scenarios/src`, and `cargo sim scenario NAME` runs one. See
 //! `docs/tutorials/scenarios.md` for an introduction.
 //!
+//! A script can also run your own application beside the cluster, with `Cluster::start_app`. See
+//! `docs/tutorials/your-service.md`.
+//!
 //! **This API is unstable.** It exposes the simulator's own types, which may change in any release.
 //!
 //! All times are simulated. This crate is empty unless it is built with `--cfg madsim`.
@@ -16,6 +19,7 @@
 // All requests fail in the same ways, which `Client` and `Watch` document once.
 #![allow(clippy::missing_errors_doc)]
 
+mod application;
 mod auth;
 mod client;
 mod cluster;
@@ -27,6 +31,7 @@ mod machine;
 mod membership;
 mod post_heal;
 mod processes;
+mod random_faults;
 mod real_client;
 mod rollback;
 mod run;
@@ -37,6 +42,7 @@ mod time;
 mod verdict;
 mod watch;
 
+pub use application::{App, Channel};
 pub use auth::Permission;
 pub use client::{Client, Error};
 pub use cluster::{Cluster, Member, Task};

@@ -45,3 +45,10 @@ impl Machine {
         }
     }
 }
+
+/// The name of a machine is part of trace lines, so it must be one word.
+#[track_caller]
+pub(crate) fn check_name(name: &str) {
+    let is_word = name.chars().all(|char| char.is_alphanumeric() || "-_".contains(char));
+    assert!(is_word && !name.is_empty(), "a client's name must be one word, not {name:?}");
+}

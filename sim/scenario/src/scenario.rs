@@ -6,6 +6,7 @@ use crate::run::{Script, run};
 use crate::script;
 use crate::time::timeout;
 use futures::FutureExt;
+use sim_cluster::owned::Undo;
 use sim_plan::Plan;
 use sim_plan::options::Options;
 use sim_plan::script::DURATION_MAX;
@@ -145,6 +146,7 @@ async fn execute(cluster: Cluster, body: &Script<'_>) {
 
     cluster.join_tasks().await;
     sim.event_log().line(format_args!("script ends"));
+    cluster.hold_apps_down().into_iter().for_each(Undo::keep);
     cluster.disconnect().await;
     cluster.end_faults().await;
     script::finish(&cluster).await;

@@ -43,6 +43,12 @@ pub(crate) async fn finish(script: &crate::Cluster) {
     let cluster = &script.sim;
     stop_load(cluster).await;
 
+    // An application may have enabled authentication or filled the quota, so that the requests
+    // which show a recovery would fail.
+    if cluster.event_log().lock().has_application {
+        return durable_images::check(cluster);
+    }
+
     // No recovery is possible if the script has destroyed a majority.
     let voters = cluster.event_log().lock().voters();
     let remaining =

@@ -14,6 +14,10 @@ use sim_plan::Plan;
 /// each failed call must be explained by an injected fault, and any availability requirements must
 /// have been met.
 pub(crate) fn check_history(cluster: &Cluster) {
+    if cluster.event_log().lock().has_application {
+        return;
+    }
+
     let is_complete = cluster.event_log().now() >= cluster.plan().duration_ms * MILLISECOND;
     let mut guard = cluster.event_log().lock_ledger();
     let EventLog { history, ledger, coverage, is_checked, totals, .. } = &mut *guard;

@@ -6,6 +6,7 @@
 #![cfg(all(test, madsim))]
 
 mod api;
+mod applications;
 mod cardinality;
 mod catch_up;
 mod checkers;
@@ -37,3 +38,7 @@ mod space;
 mod support;
 mod timeouts;
 mod wal_corruption;
+
+// Runs make many small allocations, at which mimalloc is fast.
+#[global_allocator]
+static ALLOCATOR: sim_machine::heap::CountingAllocator = sim_machine::heap::CountingAllocator;

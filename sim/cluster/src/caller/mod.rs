@@ -4,6 +4,7 @@
 //! `hasleader` and a deadline, and may load-balance. All requests are serialized over TCP, so they
 //! pass through admission control and the audit log.
 
+mod application;
 mod balancer;
 pub(crate) mod real_client;
 mod recording;
@@ -104,7 +105,8 @@ impl Caller {
         Caller::numbered(cluster, cluster.next_client())
     }
 
-    fn numbered(cluster: &Cluster, client: u64) -> Caller {
+    /// A client with the same number as an earlier one, but with its own connections.
+    pub fn numbered(cluster: &Cluster, client: u64) -> Caller {
         let plan = cluster.plan();
         let mut generator = Generator::new(plan.seed, client, &plan.workload);
         generator.revision = cluster.event_log().lock().acknowledged_revision;
@@ -313,9 +315,13 @@ impl Caller {
 
     /// Waits for the next member with a ready connection, without a timeout.
     pub async fn ready_endpoint(self) -> usize {
+        self.ready_channel().await.0
+    }
+
+    async fn ready_channel(&self) -> (usize, Channel) {
         loop {
-            if let Some((member, _)) = self.next_endpoint() {
-                return member;
+            if let Some(ready) = self.next_endpoint() {
+                return ready;
             }
             timer::sleep(READY_POLL_INTERVAL).await;
         }

@@ -18,11 +18,11 @@ const TAINTED: &str = "the state of its member was corrupt";
 
 /// A call in progress. Dropping it writes `outcome` to the history, so that a call is completed
 /// there even if its future is canceled.
-struct OpenCall {
+pub(super) struct OpenCall {
     cluster: Cluster,
     /// The index of the call in the history.
     number: usize,
-    outcome: Result<Response, Status>,
+    pub(super) outcome: Result<Response, Status>,
 }
 
 impl Drop for OpenCall {
@@ -68,6 +68,14 @@ impl Caller {
         }
     }
 
+    /// Adds a call to the history. It counts as timed out unless it gets another outcome before it
+    /// is dropped.
+    pub(super) fn open_call(&self, context: Context, request: Request) -> OpenCall {
+        let number = self.event_log().record_call(context, request);
+        let outcome = Err(Status::unknown(CLIENT_TIMED_OUT));
+        OpenCall { cluster: self.cluster.clone(), number, outcome }
+    }
+
     /// Waits for the outcome of a request until the caller's timeout, and records both.
     ///
     /// # Errors
@@ -79,15 +87,11 @@ impl Caller {
         sent: impl Future<Output = Result<Response, Status>>,
     ) -> Result<Response, Status> {
         let Context { member, called_at, .. } = context;
-        let number = self.event_log().record_call(context, request);
+        let mut call = self.open_call(context, request);
 
         // If the member's checkpoint is overdue now, a put must not succeed before the next one.
         let backlog = Backlog::of(&self.cluster, member);
 
-        // The call is recorded as timed out unless `sent` completes, even if this future is
-        // dropped.
-        let timed_out = Err(Status::unknown(CLIENT_TIMED_OUT));
-        let mut call = OpenCall { cluster: self.cluster.clone(), number, outcome: timed_out };
         if let Ok(outcome) = timer::timeout(self.timeout, sent).await {
             call.outcome = outcome;
         }

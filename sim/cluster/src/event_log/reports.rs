@@ -2,6 +2,7 @@
 
 use super::{EventLog, LeaseChange, SharedEventLog, transfer, triggers};
 use crate::event_log::images;
+use crate::network::addresses::peer_url;
 use detcd_env::recorder::{Event, Integrity, Recorder, RoleName, Transfer};
 use detcd_proto::raftpb;
 use detcd_proto::raftpb::request::Op;
@@ -399,7 +400,7 @@ impl SharedEventLog {
                 Peer { is_learner: !is_voter, urls: urls.split(',').map(str::to_string).collect() };
             event_log.history.configurations.entry(index).or_default().insert(*id, peer);
 
-            let Some(slot) = slot_of(urls) else { continue };
+            let Some(slot) = event_log.slot_of(*id, urls) else { continue };
             event_log.ids.insert(*id, slot);
             event_log.added_at.entry(slot).or_insert(index);
             if is_newest {
@@ -607,6 +608,15 @@ fn slot_of(url: &str) -> Option<usize> {
     }
     let host = url.strip_prefix("http://10.0.0.")?.split(':').next()?;
     host.parse::<usize>().ok()?.checked_sub(1)
+}
+
+impl EventLog {
+    /// The slot of the member `id`. An application may add a member that has none.
+    fn slot_of(&self, id: u64, urls: &str) -> Option<usize> {
+        let is_its_own = |slot: &usize| *slot < self.members.len() && urls == peer_url(*slot);
+        let by_url = slot_of(urls).filter(|slot| !self.has_application || is_its_own(slot));
+        self.ids.get(&id).copied().or(by_url)
+    }
 }
 
 /// Displays a member as `m2`, or as `none`.

@@ -30,7 +30,12 @@ impl Tracer {
 
     /// Traces a log line at the simulated time, which the member's own clock may not match.
     pub(crate) fn log(&self, event: &tracing::Event<'_>) {
-        let mut text = format!("log m{} {}", self.member, event.metadata().level());
+        self.log_as(&format!("m{}", self.member), event);
+    }
+
+    /// Like [`log`](Self::log), for the process `name`.
+    pub(crate) fn log_as(&self, name: &str, event: &tracing::Event<'_>) {
+        let mut text = format!("log {name} {}", event.metadata().level());
         event.record(&mut |field: &Field, value: &dyn Debug| {
             let written = match field.name() {
                 "message" => write!(text, " {value:?}"),
@@ -39,6 +44,7 @@ impl Tracer {
             written.expect("writing to a String cannot fail");
         });
 
+        let text = detcd_env::escape::printable(&text);
         self.update(|event_log| event_log.trace.detail(self.now(), format_args!("{text}")));
     }
 

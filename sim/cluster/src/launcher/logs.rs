@@ -1,45 +1,75 @@
-//! Routes the servers' `tracing` events to the log of the process that emitted them.
+//! Routes each `tracing` event to the log of the process that emitted it.
 
+use crate::event_log::SharedEventLog;
 use crate::event_log::tracer::Tracer;
 use detcd_daemon::Logs;
 use madsim::task::NodeId;
 use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+use tracing::dispatcher::DefaultGuard;
 use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Metadata, Subscriber};
+use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
+
+/// Where the events of one node go.
+enum Route {
+    /// The log of a daemon, and the trace if it is kept.
+    Daemon(Logs, Option<Tracer>),
+    /// The trace, under the name of an application.
+    Application(String, Tracer),
+}
 
 thread_local! {
-    /// The logs of the processes of the run on this thread.
-    static LOGS: RefCell<Vec<(NodeId, Logs, Option<Tracer>)>> = const { RefCell::new(Vec::new()) };
+    /// The routes of the run on this thread.
+    static ROUTES: RefCell<BTreeMap<NodeId, Route>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// Sends the events of the current node to `logs`, instead of those of its previous process.
 pub(super) fn route_to(logs: &Logs, tracer: Option<Tracer>) {
-    let node = madsim::plugin::node();
-    LOGS.with_borrow_mut(|all| {
-        all.retain(|(other, ..)| *other != node);
-        all.push((node, logs.clone(), tracer));
-    });
+    let route = Route::Daemon(logs.clone(), tracer);
+    ROUTES.with_borrow_mut(|routes| routes.insert(madsim::plugin::node(), route));
 }
 
-/// Passes each event of the server to the log of its process.
-pub(crate) struct ProcessLogs;
+/// Adds the events of the application on `node` to a full trace, up to the level INFO.
+pub fn trace_application(event_log: &SharedEventLog, node: NodeId, name: &str) {
+    if let Some(tracer) = Tracer::new(event_log, /* member */ 0) {
+        let route = Route::Application(name.to_string(), tracer);
+        ROUTES.with_borrow_mut(|routes| routes.insert(node, route));
+    }
+}
+
+/// Routes the events of this thread until the result is dropped. The program's global subscriber,
+/// if it has one, stays in place for other threads.
+pub(crate) fn subscribe() -> DefaultGuard {
+    // With only one dispatcher, `tracing` asks the current thread whether an event is of interest,
+    // and caches the answer for all threads. With two it asks the dispatchers themselves.
+    static DISPATCHERS: LazyLock<[Dispatch; 2]> =
+        LazyLock::new(|| [Dispatch::new(ProcessLogs), Dispatch::new(ProcessLogs)]);
+    tracing::dispatcher::set_default(&DISPATCHERS[0])
+}
+
+struct ProcessLogs;
 
 impl Subscriber for ProcessLogs {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.is_event() && metadata.target().starts_with("detcd")
+        let target = metadata.target();
+        let is_notable = *metadata.level() <= Level::INFO && !target.starts_with("madsim");
+        metadata.is_event() && (target.starts_with("detcd") || is_notable)
     }
 
     fn event(&self, event: &Event<'_>) {
-        let node = madsim::plugin::node();
-        LOGS.with_borrow(|all| {
-            for (owner, logs, tracer) in all {
-                if *owner == node && *event.metadata().level() <= logs.level() {
-                    logs.push(event);
-                    if let Some(tracer) = tracer {
-                        tracer.log(event);
-                    }
+        let metadata = event.metadata();
+        ROUTES.with_borrow(|routes| match routes.get(&madsim::plugin::node()) {
+            Some(Route::Daemon(logs, tracer))
+                if metadata.target().starts_with("detcd") && *metadata.level() <= logs.level() =>
+            {
+                logs.push(event);
+                if let Some(tracer) = tracer {
+                    tracer.log(event);
                 }
             }
+            Some(Route::Application(name, tracer)) => tracer.log_as(name, event),
+            _ => {}
         });
     }
 

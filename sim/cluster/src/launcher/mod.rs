@@ -5,7 +5,7 @@
 //! the checkers of whoever launched it.
 
 mod host;
-pub(crate) mod logs;
+pub mod logs;
 
 use crate::event_log::SharedEventLog;
 use crate::network::addresses::{client_url, peer_address, peer_url};

@@ -21,7 +21,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 /// The prefix of a gRPC message: one byte that says if it is compressed, and four for its length.
-const PREFIX_BYTES: usize = 5;
+pub(crate) const PREFIX_BYTES: usize = 5;
 
 /// Builds the protobuf descriptors. Call it outside of a run, or it consumes the run's random
 /// numbers.
@@ -104,7 +104,7 @@ async fn call(
 }
 
 /// The length of the first gRPC message with its prefix; `None` if it is incomplete.
-fn message_end(bytes: &[u8]) -> Option<usize> {
+pub(crate) fn message_end(bytes: &[u8]) -> Option<usize> {
     let length_bytes = bytes.get(1..)?.first_chunk()?;
     let end = PREFIX_BYTES + u32::from_be_bytes(*length_bytes) as usize;
     if end <= bytes.len() { Some(end) } else { None }

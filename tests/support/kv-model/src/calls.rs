@@ -88,6 +88,16 @@ macro_rules! rpcs {
         }
 
         impl Response {
+            /// Like [`Request::of`], for the response.
+            pub fn of(name: &str, message: &DynamicMessage) -> Option<Response> {
+                match name {
+                    $(stringify!($name) => message.transcode_to().ok().map(Response::$name),)*
+                    "LeaseKeepAlive" => message.transcode_to().ok().map(Response::LeaseKeepAlive),
+                    "Observe" => message.transcode_to().ok().map(Response::Leader),
+                    _ => None,
+                }
+            }
+
             pub fn header(&mut self) -> &mut Option<ResponseHeader> {
                 match self {
                     $(Response::$name(response) => &mut response.header,)*

@@ -13,7 +13,7 @@ use cost::Cost;
 use detcd_env::Threshold;
 use member::TestMember;
 use sim_cluster::event_log::images::AnyError;
-use sim_cluster::runtime::runtime;
+use sim_cluster::runtime;
 use sim_plan::Plan;
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ pub fn check_aging(seed: u64) -> String {
     Threshold::choose_with(member::scale_down);
 
     let mut report = Report::default();
-    runtime(&Plan::store(seed), SIMULATED_MAX).block_on(async {
+    runtime::block_on(&Plan::store(seed), SIMULATED_MAX, async {
         check_churn(seed, &mut report).await.expect("churn should succeed");
         check_trickle(seed, &mut report).await.expect("slow writes should succeed");
         check_merges(seed).await.expect("writes should succeed on a nearly full disk");
