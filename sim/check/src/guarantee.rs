@@ -9,34 +9,49 @@ pub(crate) const DETAILS: &str = "\n  in detail: ";
 /// The guarantees that are checked. Their names appear in verdicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Guarantee {
+    /// No response has a lower revision than one that returned before the request started, and no
+    /// two writes share a revision. With `ApiModel`, this makes the history linearizable.
     Linearizability,
+    /// Each term has at most one leader, elected by the durable votes of a quorum.
     ElectionSafety,
+    /// The durable term, vote and commit index never regress.
     MonotonicState,
+    /// At most one entry is ever committed at each index.
     LogMatching,
+    /// At every index, all members and checkpoints agree on the term, revision and state hash.
     StateMachineSafety,
+    /// A restarted member has everything that it reported as durable, and committed entries are on
+    /// a quorum of disks.
     CommittedIsDurable,
-    /// Members change one at a time, and a removed member never comes back.
+    /// All members apply the same configurations, one change at a time. A removed member never
+    /// comes back, and a learner has at least 90% of the log when it is promoted. After a disaster
+    /// recovery, former members stay out of the new cluster.
     MembershipSafety,
     /// StatefulSet pods never bootstrap a second cluster while a volume holds data from the first.
     OneCluster,
-    // Watch guarantees, named as in etcd.
+    /// A watch delivers no event twice. This and the next four are etcd's watch guarantees.
     Unique,
     /// The production client resumes a watch without skipping or repeating an event.
     Resumable,
+    /// A watch skips no event.
     Reliable,
+    /// A progress notification comes after all events up to its revision.
     Bookmarkable,
+    /// An event has the previous value of its key, if that was requested.
     PrevKv,
-    /// A lease never expires early while it is renewed in time.
+    /// Unless it is revoked, a lease lasts at least its TTL after the last acknowledged keep-alive,
+    /// and is never reported as missing.
     NoEarlyExpiry,
-    /// A lease that is not renewed expires promptly.
+    /// Under a stable leader, an unrenewed lease expires within its TTL plus a margin. One whose
+    /// TTL exceeds the lease checkpoint interval expires even under repeated leader changes.
     TimelyExpiry,
     /// Locks and elections have one holder at a time, in the order of their queues.
     LockFencing,
     /// The production client acquires a lock only if it is free, and reports its loss before the
     /// lease can expire.
     MutualExclusion,
-    /// Corrupt state is detected, withheld from clients and replaced, while other members keep
-    /// serving.
+    /// A member that has detected corruption in its state serves no clients, and no corrupt value
+    /// is written to disk. Without other faults, the state is replaced within six seconds.
     CorruptionContained,
     /// A backup holds the state at its revision.
     BackupIsExact,
@@ -54,19 +69,27 @@ pub enum Guarantee {
     NoSpuriousRepair,
     /// A value is in memory, or in a data file that can be read.
     ValuesReachable,
+    /// The healed members elect a leader, catch up and serve clients.
     Liveness,
     /// While a majority can fsync and communicate, the cluster keeps a stable leader and serves
     /// requests.
     DegradedAvailability,
+    /// Members return the same HashKV for a revision.
     ReplicasAgree,
-    /// Leadership changes when it has to, and only then.
+    /// No member starts an election and no leader steps down without a cause, and a transfer
+    /// reaches its target. A leader begins a transfer by itself only if a fault affects its disk or
+    /// its link to another voter.
     StableLeadership,
     /// In an idle cluster, a write waits only for its own messages and fsyncs.
     TimelyWrites,
+    /// Queue lengths and task counts stay within their limits, and return to idle levels. An
+    /// overdue checkpoint applies backpressure first to puts, and then to incoming entries.
     BoundedQueues,
-    /// No request keeps a member from serving its other clients.
+    /// No task visits too many records, leases, watchers, permissions or tokens without yielding,
+    /// or blocks on the disk.
     Responsive,
-    /// No client sees data that it is not currently authorized to read.
+    /// A request that the model forbids is denied. A new member accepts no unauthenticated request,
+    /// and a lagging one uses stale permissions only for the RPCs in `api/staleness.rs`.
     Authorized,
     /// Every response matches the API reference model (`api/`).
     ApiModel,
@@ -74,8 +97,8 @@ pub enum Guarantee {
     NoSpuriousDenial,
     /// Requests time out on a lagging member, and return after healing, without a client timeout.
     RequestsTerminate,
-    /// While no fault affects a quorum, each request to one of its members succeeds at the first
-    /// attempt.
+    /// Every failed or slow request has a cause. A greedy client is not one, so other clients must
+    /// still be served.
     SteadyStateAvailability,
     /// A load-balancing client loses no call to a member that is stopping or not ready yet.
     LoadBalancing,
