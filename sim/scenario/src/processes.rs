@@ -44,8 +44,8 @@ impl Cluster {
     pub fn restart(&self, member: Member) {
         self.check_member(member);
         let is_wiped = self.sim.is_log_corrupt(member) && self.sim.disk(member).used_bytes() == 0;
-        let is_alone = !self.others(member).into_iter().any(|other| self.is_running(other));
-        assert!(!(is_wiped && is_alone), "m{member} would found a new cluster; use `restore`");
+        let is_alone = || !self.others(member).into_iter().any(|other| self.is_running(other));
+        assert!(!(is_wiped && is_alone()), "m{member} would found a new cluster; use `restore`");
 
         self.faults.restart(member);
         assert!(!self.sim.is_held_down(member), "an injected fault still keeps m{member} down");
