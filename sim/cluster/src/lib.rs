@@ -3,7 +3,8 @@
 //! | module | contents |
 //! |---|---|
 //! | `launcher` | the machines on which the shipped daemon runs |
-//! | `members` | the members of a cluster on those machines, and their supervisor |
+//! | `members` | the members of a cluster on those machines |
+//! | `supervisor` | restarts members that have exited |
 //! | `network` | what connects them |
 //! | `clients`, `caller` | who sends requests, and how each call enters the history |
 //! | `event_log`, `probes` | collect events and samples, and pass them to `sim/check` |
@@ -23,3 +24,4 @@ pub mod network;
 pub mod owned;
 pub mod probes;
 pub mod runtime;
+pub mod supervisor;

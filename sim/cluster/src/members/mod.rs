@@ -4,6 +4,5 @@ pub mod cluster;
 pub mod copies;
 pub mod process;
 pub mod restore;
-pub mod supervisor;
 pub mod waiting;
 pub mod work;

@@ -1,7 +1,7 @@
 //! Restarts members as a service manager would, and checks that each exit has a cause.
 
-use super::cluster::{self, Cluster, Stop, StopKind};
 use crate::clients::membership;
+use crate::members::cluster::{self, Cluster, Stop, StopKind};
 use crate::probes::durable_images;
 use sim_check::guarantee::Guarantee;
 use std::time::Duration;
