@@ -125,7 +125,8 @@ fn how_to_debug(name: &str, outcome: &Outcome, traced: &Outcome, args: &Args) ->
     text += &format!("\ntimeline: {}", write_page(name, traced, args)?);
     if !is_our_package() {
         let path = pages_dir()?.join(format!("{}.trace", file_stem(name, seed)));
-        files::write(&path, args.options.select(&traced.trace))?;
+        let history = traced.history.clone().unwrap_or_default();
+        files::write(&path, args.options.select(&traced.trace, &history))?;
         text += &format!("\n   trace: {}", path.display());
     }
 

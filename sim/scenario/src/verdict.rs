@@ -123,6 +123,7 @@ pub(crate) fn after_panic(plan: &Plan, event_log: &SharedEventLog, message: Stri
     outcome.totals.simulated_ms = at.unwrap_or(0) / MILLISECOND;
     outcome.trace = event_log.trace.kept().map(str::to_string).collect();
     outcome.record = record::record(plan, &mut event_log, Some(&violation));
+    outcome.history = outcome.record.is_some().then(|| event_log.history.clone());
     outcome.violation = Some(violation);
     outcome
 }
