@@ -15,6 +15,10 @@ const STEP_MS: u64 = 100;
 pub enum Unmet {
     #[error("the longest outage lasted {found_ms} ms, but `expect.outage_ms` is {min} to {max}")]
     Outage { found_ms: u64, min: u64, max: u64 },
+    #[error("the total downtime was {found_ms} ms, but `expect.downtime_ms` is {min} to {max}")]
+    Downtime { found_ms: u64, min: u64, max: u64 },
+    #[error("the number of elections was {found}, but `expect.elections` is {min} to {max}")]
+    Elections { found: u64, min: u64, max: u64 },
     #[error("no request failed with `expect.error` {expected:?}; the errors were {found:?}")]
     Error { expected: String, found: Vec<String> },
     #[error("`expect` cannot be checked, because this kind of run has no timeline")]
@@ -37,19 +41,27 @@ pub fn elections(record: &Record, timeline: &Timeline) -> u64 {
     led.filter(|period| period.from >= begin).count() as u64
 }
 
-/// The expectation that a run of `plan` has met: its longest outage, with a tolerance for
+/// The expectation that a run of `plan` has met: its outages and elections, with a tolerance for
 /// other election timings, and its most frequent client error.
 pub fn derive(plan: &Plan, record: &Record) -> Expectation {
     let timeline = build_timeline(record);
     let downtime = Downtime::of(&timeline.outages);
+
+    // An election can need a second round, but a run without any must remain so.
+    let elections = elections(record, &timeline);
+    let half = elections.div_ceil(2);
 
     // A connection error only says that a member is down, which the plan already states.
     let error = errors(record).into_iter().max_by_key(|(error, count)| {
         let is_connection_error = !error.starts_with("etcdserver: ") && *error != CLIENT_TIMED_OUT;
         (!is_connection_error, *count)
     });
-    let outage_ms = Some(range_ms(plan, downtime.longest));
-    Expectation { outage_ms, error: error.map(|(error, _)| error.to_string()) }
+    Expectation {
+        outage_ms: Some(range_ms(plan, downtime.longest)),
+        downtime_ms: Some(range_ms(plan, downtime.total)),
+        elections: Some((half, elections + half)),
+        error: error.map(|(error, _)| error.to_string()),
+    }
 }
 
 /// The range within which another run of `plan` should repeat `duration`.
@@ -70,6 +82,16 @@ pub(crate) fn check(expected: &Expectation, record: Option<&Record>) -> Result<(
     let found_ms = downtime.longest / 1_000;
     if let Some((min, max)) = violated(expected.outage_ms, found_ms) {
         return Err(Unmet::Outage { found_ms, min, max });
+    }
+
+    let found_ms = downtime.total / 1_000;
+    if let Some((min, max)) = violated(expected.downtime_ms, found_ms) {
+        return Err(Unmet::Downtime { found_ms, min, max });
+    }
+
+    let found = elections(record, &timeline);
+    if let Some((min, max)) = violated(expected.elections, found) {
+        return Err(Unmet::Elections { found, min, max });
     }
 
     if let Some(expected) = &expected.error
@@ -100,7 +122,8 @@ fn errors(record: &Record) -> BTreeMap<&str, usize> {
 mod tests {
     use super::*;
     use crate::outcome::Outcome;
-    use detcd_timeline::record::Call;
+    use detcd_env::recorder::{Event, RoleName};
+    use detcd_timeline::record::{Call, TimedEvent};
     use sim_machine::time::SECOND;
 
     /// A run with one write for each error. All fail from 10 s until `outage_secs` later.
@@ -135,5 +158,40 @@ mod tests {
         assert!(!passes(Some(record(9, &["etcdserver: no leader"]))));
         assert!(!passes(Some(record(6, &["reset"]))));
         assert!(!passes(None));
+    }
+
+    /// A run whose only member is elected at 1 s, and again after each of `count` outages of 4 s.
+    fn repeated_outages(count: u64) -> Record {
+        let role = |role, term| EventKind::Reported(Event::RoleChanged { role, term, leader: 7 });
+        let fault = |class| EventKind::Fault {
+            number: 0,
+            class,
+            description: String::new(),
+            evidence: None,
+            members: Vec::new(),
+        };
+
+        let mut events =
+            vec![(0, fault("transfer-leader")), (1, role(RoleName::Leader, 1)), (9, fault("flap"))];
+        for term in 2..2 + count {
+            events.push((10 * term, role(RoleName::Follower, term)));
+            events.push((10 * term + 4, role(RoleName::Leader, term)));
+        }
+        let event = |(at, kind)| TimedEvent { at: at * SECOND, member: Some(0), kind };
+        let events = events.into_iter().map(event).collect();
+        Record { names: vec!["m0".into()], events, end: 100 * SECOND, ..Record::default() }
+    }
+
+    #[test]
+    fn derived_expectation_rejects_more_outages_of_the_same_length() {
+        let expected = derive(&Plan::default(), &repeated_outages(2));
+        assert_eq!(check(&expected, Some(&repeated_outages(2))), Ok(()));
+
+        let more = repeated_outages(4);
+        let unmet = Unmet::Downtime { found_ms: 16_000, min: 6_000, max: 10_000 };
+        assert_eq!(check(&expected, Some(&more)), Err(unmet));
+
+        let unmet = Unmet::Elections { found: 4, min: 1, max: 3 };
+        assert_eq!(check(&Expectation { downtime_ms: None, ..expected }, Some(&more)), Err(unmet));
     }
 }

@@ -110,6 +110,12 @@ pub struct Expectation {
     /// The minimum and maximum duration of the longest outage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outage_ms: Option<(u64, u64)>,
+    /// The minimum and maximum total duration of all outages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub downtime_ms: Option<(u64, u64)>,
+    /// The minimum and maximum number of new leaders after the first fault.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub elections: Option<(u64, u64)>,
     /// The error message with which at least one request must fail.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,

@@ -38,7 +38,8 @@ mod tests {
 
     #[test]
     fn unmet_expectation_is_not_reported_as_a_pass() {
-        let expect = sim_plan::Expectation { outage_ms: None, error: Some("no leader".into()) };
+        let expect =
+            sim_plan::Expectation { error: Some("no leader".into()), ..Default::default() };
         let plan = Plan { expect: Some(expect), ..Plan::default() };
         let outcome = Outcome { violation: None, ..Outcome::panicked(&plan, String::new()) };
 
