@@ -360,6 +360,7 @@ fn corrupted_target(fault: &Fault) -> Option<Target> {
     match fault {
         Fault::BitRot { target, .. }
         | Fault::ReadError { target, .. }
+        | Fault::FailingReads { target, .. }
         | Fault::CorruptWal { target, .. }
         | Fault::CorruptDataFile { target, .. }
         | Fault::CorruptStoredValue { target, .. }

@@ -639,6 +639,7 @@ impl Plan {
             Fault::Loss { per_mille: 1001.., .. } | Fault::ReadError { per_mille: 1001.., .. } => {
                 Some("`per_mille` must be at most 1000")
             }
+            Fault::DiskError(error) => error.violated_rule(),
             Fault::Terminate { signals: 0 | 3.., .. } => Some("`signals` must be 1 or 2"),
             _ => None,
         }
@@ -852,7 +853,7 @@ mod tests {
             }
         }
 
-        assert_eq!(classes.len(), 56, "{classes:?}");
+        assert_eq!(classes.len(), 58, "{classes:?}");
     }
 
     #[test]

@@ -9,6 +9,7 @@ use crate::history::calls::{Request, Response};
 use crate::history::rejections::rejection;
 use crate::history::rejections::{has_no_effect, is_error};
 use crate::history::{Call, Context, Entry, History, Limits};
+use crate::invariants::raft::has;
 use crate::model::callers::identify;
 use crate::model::validation;
 use crate::model::validation::as_op;
@@ -616,6 +617,11 @@ impl Checker<'_> {
             (Error::RequestTooLarge, _) => {
                 encoded_bytes(request) + ENTRY_OVERHEAD_BYTES
                     > self.history.limits_of(&call.context).request_bytes
+            }
+            // Defragment ignores the quota, but writes a checkpoint on the member that serves it.
+            (Error::NoSpace, Request::Defragment(_)) => {
+                let mut conditions = self.conditions.during(call.context.time());
+                conditions.any(|condition| has(condition.full, call.context.member))
             }
             (Error::NoSpace, _) => needs_space(request) && self.may_lack_space(call),
             (Error::Compacted, Request::RangeStream(range)) => {
