@@ -3,12 +3,13 @@
 use super::{headers, images, leases, locks, members, order, restores, staleness, watch};
 use crate::causes::conditions::Conditions;
 use crate::coverage::Coverage;
+use crate::explanation::describe_entry;
 use crate::generator::{SHARED_ROLES, UNIQUE};
 use crate::guarantee::{DETAILS, Guarantee, Verdict, Violation, ensure, fail};
 use crate::history::calls::{Request, Response};
 use crate::history::rejections::rejection;
 use crate::history::rejections::{has_no_effect, is_error};
-use crate::history::{Call, Context, Entry, History, Limits};
+use crate::history::{Call, Context, History, Limits};
 use crate::invariants::raft::has;
 use crate::model::callers::identify;
 use crate::model::validation;
@@ -123,24 +124,21 @@ fn record_coverage(model: &Model, call: &Call, coverage: &mut Coverage) {
 
 /// Applies the log to a new model. Fails if a member reported another revision for an entry.
 fn replay(history: &History) -> Result<Model, Violation> {
-    let mut model = match &history.restored_from {
-        Some(snapshot) => replay(snapshot)?.restored(),
-        None => Model::new(),
-    };
-    let empty = Entry::default();
-    let last_index = history.entries.last_key_value().map_or(0, |(index, _)| *index);
+    if let Some(snapshot) = &history.restored_from {
+        replay(snapshot)?;
+    }
 
-    for index in 1..=last_index {
-        // An index without a recorded entry still needs a state, since `states` is indexed by it.
-        let entry = history.entries.get(&index).unwrap_or(&empty);
-        model.apply(entry);
-
-        let expected = model.keys.revision();
+    let model = Model::of(history);
+    for (index, entry) in &history.entries {
+        let expected = model.states[*index as usize].revisions.newest;
         if let Some(revision) = entry.revision
             && revision != expected
         {
-            let text =
-                format!("revision {revision} instead of {expected} after {index}: {entry:?}");
+            let summary = describe_entry(history, &model, *index);
+            let text = format!(
+                "revision {revision} instead of {expected} after entry {index} ({summary})\
+                 {DETAILS}{entry:?}"
+            );
             return Err(Violation::new(Guarantee::ApiModel, Some(entry.at), text));
         }
     }
@@ -718,7 +716,9 @@ impl Checker<'_> {
             {
                 let remaining = attempts.entry(value).or_default();
                 if *remaining == 0 {
-                    let text = format!("entry {index} was rejected or applied twice: {request:?}");
+                    let text = format!(
+                        "entry {index} was rejected or applied twice: {request}{DETAILS}{request:?}"
+                    );
                     return Err(Violation::new(Guarantee::RejectedIsNotApplied, None, text));
                 }
                 *remaining -= 1;

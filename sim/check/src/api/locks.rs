@@ -5,6 +5,7 @@
 
 use crate::causes::conditions::Conditions;
 use crate::coverage::Coverage;
+use crate::explanation::describe_entry;
 use crate::guarantee::{DETAILS, Guarantee, Violation};
 use crate::history::calls::{Request, Response};
 use crate::history::rejections::rejection;
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use detcd_proto::Error;
 use detcd_proto::mvccpb::KeyValue;
 use detcd_proto::v3electionpb::LeaderKey;
+use kv_model::summary;
 use sim_machine::time::{Nanos, SECOND};
 use std::ops::Range;
 
@@ -41,7 +43,7 @@ pub(super) fn check(
     let checker = Checker { history, model, conditions };
     for call in history.calls.iter().filter(|call| call.request.is_lock_or_election()) {
         if let Some(reason) = checker.contradiction(call) {
-            return Err(call.violation(Guarantee::LockFencing, reason));
+            return Err(call.violation(Guarantee::LockFencing, &reason));
         }
         if call.response().is_some() {
             coverage.mark_exercised(Guarantee::LockFencing);
@@ -133,7 +135,7 @@ impl Checker<'_> {
     }
 
     /// Returns the reason that a request's outcome is impossible, if any.
-    fn contradiction(&self, call: &Call) -> Option<&'static str> {
+    fn contradiction(&self, call: &Call) -> Option<String> {
         let mut revisions = self.states(call).iter().map(|state| state.revisions.newest);
         let is_rejected = call.error().is_some_and(is_rejection);
 
@@ -176,22 +178,31 @@ impl Checker<'_> {
                 revisions.any(|revision| self.get(key, revision).is_none())
             }
         };
-        if is_possible { None } else { Some("no queue state matches the response") }
+        if is_possible { None } else { Some("no queue state matches the response".into()) }
     }
 
     /// Returns the reason that a Lock or Campaign outcome is impossible, if any.
-    fn waiter_contradiction(&self, call: &Call, name: &[u8], lease: i64) -> Option<&'static str> {
+    fn waiter_contradiction(&self, call: &Call, name: &[u8], lease: i64) -> Option<String> {
         let key = queue_key(name, lease);
         let states = self.states(call);
 
         // On success, the caller's key must be first in the queue at the response's revision.
         if let Some(response) = call.response() {
-            let first = self.first_in_queue(name, response.revision());
-            if first.is_none_or(|kv| kv.key != key || kv.lease != lease) {
-                return Some("another key is first in the queue");
+            let Some(first) = self.first_in_queue(name, response.revision()) else {
+                return Some("the queue is empty".into());
+            };
+            if first.key != key || first.lease != lease {
+                let holder = summary::key(&first.key);
+                let since = first.create_revision;
+                return Some(format!(
+                    "{holder}, created at revision {since}, is first in the queue"
+                ));
             }
-            if self.is_deleted_without_request(&key, response.revision()) {
-                return Some("the service later deleted the holder's key");
+            if let Some(index) = self.unrequested_deletion(&key, response.revision()) {
+                let entry = describe_entry(self.history, self.model, index);
+                return Some(format!(
+                    "the service deleted the holder's key in entry {index} ({entry})"
+                ));
             }
             return None;
         }
@@ -203,7 +214,7 @@ impl Checker<'_> {
             let deleted = self.deletion_after(&key, states[0].revisions.newest);
             let newest = states.last()?.revisions.newest;
             if !lacks_lease && deleted.is_none_or(|revision| revision > newest) {
-                return Some("the lease and key existed throughout the request");
+                return Some("the lease and key existed throughout the request".into());
             }
         }
 
@@ -215,7 +226,7 @@ impl Checker<'_> {
         {
             let revision = self.model.states[self.history.committed_at(due)].revisions.newest;
             if self.first_in_queue(name, revision).is_some_and(|kv| kv.key == key) {
-                return Some("the request blocked despite being first in the queue");
+                return Some("the request blocked despite being first in the queue".into());
             }
         }
         None
@@ -282,20 +293,21 @@ impl Checker<'_> {
         versions.find(|kv| kv.version == 0 && kv.mod_revision > revision).map(|kv| kv.mod_revision)
     }
 
-    /// Whether the server deleted the key of a lock holder after revision `acquired`, although no
-    /// client asked for that and the lease did not expire. Such a bug occurs if the server cleans
-    /// up after an earlier, abandoned call of the same client.
-    fn is_deleted_without_request(&self, key: &Bytes, acquired: i64) -> bool {
-        let Some(index) = self.deleting_entry(key, acquired) else { return false };
+    /// The log entry in which the server deleted the key of a lock holder after revision
+    /// `acquired`, although no client asked for that and the lease did not expire. Such a bug
+    /// occurs if the server cleans up after an earlier, abandoned call of the same client.
+    fn unrequested_deletion(&self, key: &Bytes, acquired: i64) -> Option<u64> {
+        let index = self.deleting_entry(key, acquired)?;
         // A lease expiry is not in `writes`, and is a valid reason for the deletion.
-        let Some(deletion) = self.model.writes.get(&index) else { return false };
+        let deletion = self.model.writes.get(&index)?;
 
         // The deletion is also valid if a client had sent that very request (such as LeaseRevoke),
         // or an Unlock or Resign for the key.
         let mut earlier =
             self.history.calls.iter().filter(|call| call.context.window.first < index);
-        !earlier.any(|call| {
+        let is_requested = earlier.any(|call| {
             call.request == deletion.request || released_key(&call.request) == Some(key)
-        })
+        });
+        if is_requested { None } else { Some(index) }
     }
 }

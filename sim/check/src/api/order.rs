@@ -10,7 +10,7 @@ use crate::history::calls::Response;
 use crate::model::is_local;
 use crate::model::validation::as_op;
 use detcd_proto::etcdserverpb::{TxnResponse, response_op};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 /// Checks that revisions respect the real-time order of calls, and that no two writes share a
 /// revision. `calls` must be sorted by start time.
@@ -22,14 +22,18 @@ pub(super) fn check(calls: &[Call], coverage: &mut Coverage) -> Result<(), Viola
     let mut by_return = by_return.into_iter().peekable();
 
     let mut seen_revision = 0;
-    let mut made_revisions = BTreeSet::new();
+    let mut seen_by = None;
+    let mut made_revisions = BTreeMap::new();
     for (call, response) in succeeded {
         // Find the highest revision of all calls that returned before this one began.
         let called_at = call.context.called_at;
-        while let Some((_, earlier)) =
+        while let Some((earlier, seen)) =
             by_return.next_if(|(other, _)| other.context.time().end < called_at)
         {
-            seen_revision = seen_revision.max(earlier.revision());
+            if seen.revision() > seen_revision {
+                seen_revision = seen.revision();
+                seen_by = Some(earlier);
+            }
         }
 
         // Only linearizable KV requests promise an order.
@@ -40,13 +44,15 @@ pub(super) fn check(calls: &[Call], coverage: &mut Coverage) -> Result<(), Viola
         // A read must see at least that revision, and a write must create a higher one.
         let has_written = has_written(response);
         if response.revision() < seen_revision + i64::from(has_written) {
-            let reason = format!("a client had seen revision {seen_revision} before");
+            let reason = match seen_by {
+                Some(earlier) => format!("it began after {}", earlier.label()),
+                None => "the revision is too low".into(),
+            };
             return Err(call.violation(Guarantee::Linearizability, &reason));
         }
-        if has_written && !made_revisions.insert(response.revision()) {
-            return Err(
-                call.violation(Guarantee::Linearizability, "another write has the same revision")
-            );
+        if has_written && let Some(other) = made_revisions.insert(response.revision(), call) {
+            let reason = format!("another write has the same revision: {}", other.label());
+            return Err(call.violation(Guarantee::Linearizability, &reason));
         }
         coverage.mark_exercised(Guarantee::Linearizability);
     }

@@ -475,3 +475,61 @@ fn lagging_member_must_not_reject_a_new_token() {
         history.calls.push(Call { context, request, outcome: rejected(Error::InvalidAuthToken) });
     });
 }
+
+/// The brief text of the violation that `falsify` causes.
+fn violation_text(falsify: impl FnOnce(&mut History)) -> String {
+    let mut history = history();
+    falsify(&mut history);
+    check(&history).expect_err("the history is false").brief().text
+}
+
+#[test]
+fn stale_read_names_both_requests() {
+    let text = violation_text(|history| {
+        let call = |client, at, request, outcome| {
+            let number = Some(client as usize + 10);
+            let context =
+                Context { client, number, called_at: at, returned_at: Some(at), ..context(0, 1) };
+            Call { context, request, outcome }
+        };
+        let read = Request::Range(with!(RangeRequest { key: "a" }));
+        history.calls = vec![
+            call(1, 1, Request::Put(put("v")), written(3)),
+            call(2, 2, read, found(version(1), 2)),
+        ];
+    });
+
+    let expected = "m0 Range a -> revision 2 (c2 #12): \
+                    it began after m0 Put a = v -> revision 3 (c1 #11)";
+    assert_eq!(text, expected);
+}
+
+#[test]
+fn missed_event_and_wrong_revision_name_their_keys() {
+    let text = violation_text(|history| _ = history.streams[0].responses.remove(1));
+    assert!(text.ends_with("an event is missing: put a at revision 2"), "{text}");
+
+    let text = violation_text(|history| history.entries.get_mut(&4).unwrap().revision = Some(3));
+    assert_eq!(text, "revision 3 instead of 4 after entry 4 (LeaseRevoke 7, deletes b)");
+}
+
+#[test]
+fn second_lock_holder_names_the_key_of_the_first() {
+    use detcd_proto::v3lockpb::{LockRequest, LockResponse};
+
+    let holder = Op::Put(with!(PutRequest { key: "jobs/1" }));
+    let request = Request::Lock(with!(LockRequest { name: "jobs", lease: LEASE }));
+    let outcome = Some(Ok(Response::Lock(with!(LockResponse { header: header(2) }))));
+    let history = History {
+        entries: [(1, entry("", 0, holder, 2))].into(),
+        calls: vec![Call { context: context(1, 1), request, outcome }],
+        ..History::default()
+    };
+    let model = crate::model::Model::of(&history);
+
+    let verdict =
+        super::locks::check(&history, &model, &Conditions::default(), &mut Coverage::default());
+
+    let text = verdict.unwrap_err().brief().text;
+    assert!(text.ends_with("jobs/1, created at revision 2, is first in the queue"), "{text}");
+}

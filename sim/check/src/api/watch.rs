@@ -2,10 +2,11 @@
 
 use crate::causes::conditions::Conditions;
 use crate::coverage::Coverage;
+use crate::explanation::list;
 use crate::guarantee::{DETAILS, Finding, Guarantee, Verdict, Violation, ensure, fail};
 use crate::history::calls::Request;
 use crate::history::rejections::rejection;
-use crate::history::{History, Stream};
+use crate::history::{Context, History, Stream, summary};
 use crate::model::{Identity, Model, State};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
@@ -59,8 +60,12 @@ pub(super) fn check(
 
     for (at, response) in responses {
         checker.check_response(response).map_err(|Finding { guarantee, reason }| {
-            let text =
-                format!("{reason}{DETAILS}{response:?}, after {requests:?} with {context:?}");
+            let Context { client, member, .. } = context;
+            let received = summary::watch_response(response);
+            let text = format!(
+                "m{member} {received} (c{client}): {reason}{DETAILS}{response:?}, after \
+                 {requests:?} with {context:?}"
+            );
             Violation::new(guarantee, Some(*at), text)
         })?;
         if !response.events.is_empty() {
@@ -113,7 +118,9 @@ pub(super) fn check(
     coverage.mark_exercised(Guarantee::TimelyEvents);
     verdict.map_err(|Finding { reason, .. }| {
         let text = format!(
-            "{reason}{DETAILS}after {requests:?} with {context:?}, and {:?}",
+            "m{} Watch (c{}): {reason}{DETAILS}after {requests:?} with {context:?}, and {:?}",
+            context.member,
+            context.client,
             responses.last()
         );
         Violation::new(Guarantee::TimelyEvents, Some(closed), text)
@@ -143,6 +150,11 @@ pub(super) fn check_resuming(
         }
     }
     Ok(())
+}
+
+/// Describes an event, such as `delete a/1 at revision 7`.
+fn describe(event: &Event) -> String {
+    format!("{} at revision {}", summary::event(event), revision_of(event))
 }
 
 fn cancels(request: &RequestUnion, id: i64) -> bool {
@@ -400,9 +412,12 @@ impl<'a> Checker<'a> {
 
     /// Checks that a watcher has received all of its events up to and including `revision`.
     fn check_delivered_up_to(&self, watcher: &Watcher<'a>, revision: i64) -> Verdict {
-        let next_event = self.undelivered(watcher).next();
-        let is_complete = next_event.is_none_or(|event| revision_of(event) > revision);
-        ensure(is_complete, Guarantee::Bookmarkable, "an event up to this revision is missing")
+        match self.undelivered(watcher).next() {
+            Some(event) if revision_of(event) <= revision => {
+                fail(Guarantee::Bookmarkable, format!("an event is missing: {}", describe(event)))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Checks that `events` are exactly the watcher's next ones, and that its user may see them.
@@ -421,7 +436,9 @@ impl<'a> Checker<'a> {
         let expected = due.iter().map(|event| (event.r#type, &event.kv));
         let received = events.iter().map(|event| (event.r#type, &event.kv));
         if !expected.eq(received) {
-            return fail(Guarantee::Reliable, format!("expected events {due:?}"));
+            let summary = list(due.iter().map(|event| format!("[{}]", describe(event))));
+            let reason = format!("expected {} events {summary}{DETAILS}{due:?}", due.len());
+            return fail(Guarantee::Reliable, reason);
         }
 
         if !self.may_read(watcher.request, last_revision) {

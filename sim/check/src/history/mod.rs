@@ -122,6 +122,8 @@ pub struct Window {
 #[derive(Clone, Debug, Default)]
 pub struct Context {
     pub client: u64,
+    /// The number of a call in the trace.
+    pub number: Option<usize>,
     pub member: usize,
     /// The ID of that member, once it has one.
     pub member_id: Option<u64>,
@@ -184,12 +186,18 @@ impl Call {
         self.response().is_some() || self.error().and_then(rejection).is_some()
     }
 
+    /// Identifies this call in a violation, as in `m1 Range a -> revision 8 (c0 #293)`.
+    pub(crate) fn label(&self) -> String {
+        let Context { client, number, member, .. } = self.context;
+        let number = number.map_or(String::new(), |number| format!(" #{number}"));
+        format!("m{member} {self} (c{client}{number})")
+    }
+
     /// The violation of a guarantee by this call.
     pub fn violation(&self, guarantee: Guarantee, reason: &str) -> Violation {
         let Call { context, request, outcome } = self;
-        let member = context.member;
         let details = format!("{request:?} -> {outcome:?} with {context:?}");
-        let text = format!("m{member} {self}: {reason}{DETAILS}{details}");
+        let text = format!("{}: {reason}{DETAILS}{details}", self.label());
         Violation::new(guarantee, Some(context.called_at), text)
     }
 }

@@ -4,6 +4,7 @@ use super::Call;
 use super::calls::Response;
 use detcd_proto::etcdserverpb::WatchResponse;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_proto::mvccpb::Event;
 use detcd_proto::mvccpb::event::EventType;
 use kv_model::summary::{key, write_lease, write_range};
 use std::fmt::{Display, Formatter, Result};
@@ -47,15 +48,19 @@ pub fn watch_request(request: &RequestUnion) -> String {
     }
 }
 
+/// Describes a watch event, such as `put a/1`.
+pub(crate) fn event(event: &Event) -> String {
+    let verb = if event.r#type() == EventType::Put { "put" } else { "delete" };
+    format!("{verb} {}", key(event.kv.as_ref().map_or(&[], |kv| &kv.key)))
+}
+
 /// Describes a response on a watch stream by its first event, or else by its kind.
 pub fn watch_response(response: &WatchResponse) -> String {
     let revision = response.header.map_or(0, |header| header.revision);
     let content = if let [first, rest @ ..] = &response.events[..] {
-        let verb = if first.r#type() == EventType::Put { "put" } else { "delete" };
-        let name = key(first.kv.as_ref().map_or(&[], |kv| &kv.key));
         let more =
             if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
-        format!("{verb} {name}{more}")
+        format!("{}{more}", event(first))
     } else if response.compact_revision > 0 {
         format!("compacted at {}", response.compact_revision)
     } else if response.canceled {

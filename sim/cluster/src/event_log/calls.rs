@@ -23,6 +23,7 @@ impl SharedEventLog {
     /// Adds a call that begins now to the history, and returns its number.
     pub(crate) fn record_call(&self, context: Context, request: Request) -> usize {
         let number = self.lock().history.calls.len();
+        let context = Context { number: Some(number), ..context };
         self.client_detail(&context, "->", format_args!("#{number} {request}"));
         self.lock().history.calls.push(Call { context, request, outcome: None });
         number
@@ -52,7 +53,7 @@ impl SharedEventLog {
         let event_log = &mut *guard;
 
         let call = &mut event_log.history.calls[number];
-        call.context = context;
+        call.context = Context { number: Some(number), ..context };
         call.outcome =
             Some(outcome.clone().map_err(|status| (status.code(), status.message().to_string())));
 
