@@ -251,6 +251,8 @@ impl Search<'_> {
         self.reduce_count(|workload| &mut workload.lock_clients);
         self.reduce_count(|workload| &mut workload.backups);
         self.reduce_count(|workload| &mut workload.lock_waiters);
+        self.reduce_count(|workload| &mut workload.real_watch_clients);
+        self.reduce_count(|workload| &mut workload.real_lock_clients);
 
         // With the other clients gone, the watchers may no longer be needed.
         self.attempt_change(|plan| plan.workload.watchers = 0);
