@@ -114,7 +114,17 @@ impl Damage {
     }
 }
 
-/// One fault. All times are simulated time.
+/// One fault. All times are simulated time, and `sim/faults` implements them.
+///
+/// A generated plan never destroys more than the cluster can tolerate. Keep a handwritten one
+/// within the same limits, or it may fail although the server is correct:
+///
+/// - Corruption and read errors hit the same minority of the members throughout a run, so never a
+///   single-member cluster. Such a member must repair itself or fetch a new copy. If it has lost
+///   its vote or the end of its log, it must halt, and is replaced after healing.
+/// - With membership changes, a quorum always keeps its disks, and nothing is corrupted.
+/// - `rollback` needs `checks = ["rollback"]`, and `greedy` needs a low memory limit.
+/// - Power failures lose only unsynced data, so they may hit all members at once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "fault", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Fault {
@@ -135,11 +145,7 @@ pub enum Fault {
         for_ms: u64,
     },
     /// Isolates the target for `period_ms` and reconnects it for as long, `times` times.
-    Flap {
-        target: Target,
-        period_ms: u64,
-        times: u64,
-    },
+    Flap { target: Target, period_ms: u64, times: u64 },
     /// Messages take this long, on the whole network or only on `links`. Single links need a plan
     /// whose members communicate over TCP.
     Delay {
@@ -156,30 +162,16 @@ pub enum Fault {
         per_mille: u64,
         for_ms: u64,
     },
-    CutClients {
-        target: Target,
-        for_ms: u64,
-    },
+    /// Cuts the links between the target and all clients.
+    CutClients { target: Target, for_ms: u64 },
     /// Resets all peer and client connections served by the target, `times` times. In-flight
     /// requests are lost, and both ends see the reset.
-    ResetConnections {
-        target: Target,
-        times: u64,
-        period_ms: u64,
-    },
+    ResetConnections { target: Target, times: u64, period_ms: u64 },
     /// Messages from one member to another arrive late. No other link is affected.
-    Lag {
-        from: Target,
-        to: Target,
-        for_ms: u64,
-    },
+    Lag { from: Target, to: Target, for_ms: u64 },
     /// Partitions the target from its peers, but not from clients, and slows its clock, so a leader
     /// is late to notice that it was deposed.
-    StaleLeader {
-        target: Target,
-        per_mille: u64,
-        for_ms: u64,
-    },
+    StaleLeader { target: Target, per_mille: u64, for_ms: u64 },
     /// The clock of the target is slow. First it receives no messages from other members, then it
     /// can't send any either. Responses that were sent before it lost its followers arrive only
     /// after the next leader has committed a write.
@@ -195,21 +187,12 @@ pub enum Fault {
     },
     /// The leader transfers leadership to the member with the longest log, and then receives no
     /// messages for a while. Proposals that it gets meanwhile wait, and go to the next leader.
-    IsolateAfterTransfer {
-        inbound_cut_ms: u64,
-    },
+    IsolateAfterTransfer { inbound_cut_ms: u64 },
     /// The next `times` snapshot transfers abort after `after_chunks` chunks.
-    AbortSnapshotTransfer {
-        after_chunks: u64,
-        times: u64,
-    },
+    AbortSnapshotTransfer { after_chunks: u64, times: u64 },
     /// Limits each member's outbound peer bandwidth while a client puts one value of `value_bytes`.
     /// The leader must not change. The limit requires peer connections over TCP.
-    SlowLinks {
-        bytes_per_second: u64,
-        value_bytes: usize,
-        for_ms: u64,
-    },
+    SlowLinks { bytes_per_second: u64, value_bytes: usize, for_ms: u64 },
     /// Flips a bit in the next peer message that carries log entries.
     FlipInTransit {
         /// Counts from the end of the message, and wraps around.
@@ -217,132 +200,71 @@ pub enum Fault {
     },
     /// In the next `times` snapshot transfers, the receiver stops reading for `for_ms` after
     /// `after_chunks` chunks.
-    StallSnapshotTransfer {
-        after_chunks: u64,
-        times: u64,
-        for_ms: u64,
-    },
+    StallSnapshotTransfer { after_chunks: u64, times: u64, for_ms: u64 },
 
     /// The target can't accept connections, as if it had no file descriptor left.
-    AcceptError {
-        target: Target,
-        for_ms: u64,
-    },
+    AcceptError { target: Target, for_ms: u64 },
     /// The target's peer address routes to another member, as when an address is reused.
-    AddressReuse {
-        target: Target,
-        to: Target,
-        for_ms: u64,
-    },
+    AddressReuse { target: Target, to: Target, for_ms: u64 },
     // --- processes ---
     /// The target receives `signals` shutdown signals and restarts after exiting.
-    Terminate {
-        target: Target,
-        signals: u64,
-        down_ms: u64,
-    },
+    Terminate { target: Target, signals: u64, down_ms: u64 },
     /// Writes to the target's log outputs fail or block. The target then receives SIGHUP.
-    LogOutage {
-        target: Target,
-        blocks: bool,
-        for_ms: u64,
-    },
+    LogOutage { target: Target, blocks: bool, for_ms: u64 },
     /// A rolling upgrade from the old build to the current one. With `rolls_back`, the members then
-    /// go back to the old build, if the documented rules allow that.
-    Upgrade {
-        gap_ms: u64,
-        rolls_back: bool,
-    },
+    /// go back to the old build, if the documented rules allow that. The old build is the current
+    /// code with a lower feature version.
+    Upgrade { gap_ms: u64, rolls_back: bool },
     /// Replaces the target with a process that has an empty disk and a different token.
-    WrongToken {
-        target: Target,
-        for_ms: u64,
-    },
+    WrongToken { target: Target, for_ms: u64 },
+    /// Kills the target's process, as with SIGKILL. The page cache survives.
     Kill {
         target: Target,
         #[serde(alias = "for_ms")]
         down_ms: u64,
     },
+    /// The target loses power, so its unsynced writes may be lost or torn.
     #[serde(alias = "crash")]
     PowerCut {
         target: Target,
         #[serde(alias = "for_ms")]
         down_ms: u64,
     },
-    PowerCutAll {
-        down_ms: u64,
-    },
-    Pause {
-        target: Target,
-        for_ms: u64,
-    },
+    /// All members lose power at the same moment.
+    PowerCutAll { down_ms: u64 },
+    /// Suspends the target's process, as with SIGSTOP.
+    Pause { target: Target, for_ms: u64 },
     /// On all members, tasks sometimes wait for up to `up_to_ms` where they yield, where they use
     /// the blocking pool, and where a call may be preempted.
-    SlowSteps {
-        up_to_ms: u64,
-        for_ms: u64,
-    },
+    SlowSteps { up_to_ms: u64, for_ms: u64 },
     /// The target's process is paused just after it has accepted a put, for longer than the request
     /// timeout.
-    Freeze {
-        target: Target,
-        for_ms: u64,
-    },
+    Freeze { target: Target, for_ms: u64 },
     /// Crashes and restarts the members one at a time, `gap_ms` apart.
-    RollingRestart {
-        gap_ms: u64,
-        power_cut: bool,
-    },
+    RollingRestart { gap_ms: u64, power_cut: bool },
     /// The target loses power right after its n-th subsequent disk operation.
-    CrashAtDiskOperation {
-        target: Target,
-        nth: u64,
-        down_ms: u64,
-    },
+    CrashAtDiskOperation { target: Target, nth: u64, down_ms: u64 },
     // --- disks ---
-    FsyncStall {
-        target: Target,
-        for_ms: u64,
-    },
+    /// Fsyncs, and reads that miss the page cache, hang.
+    FsyncStall { target: Target, for_ms: u64 },
+    /// Each fsync takes from `from_ms` to `to_ms`.
     #[serde(alias = "slow-fsync")]
-    FsyncSlow {
-        target: Target,
-        from_ms: u64,
-        to_ms: u64,
-        for_ms: u64,
-    },
+    FsyncSlow { target: Target, from_ms: u64, to_ms: u64, for_ms: u64 },
     /// Reads that miss the page cache block. Syncs are not affected.
-    ReadStall {
-        target: Target,
-        for_ms: u64,
-    },
+    ReadStall { target: Target, for_ms: u64 },
     /// Fsyncs in the data directory stall, but a WAL in a separate directory is unaffected. A
     /// client writes `written_bytes` during the stall to force a checkpoint on the target.
-    DataStall {
-        target: Target,
-        written_bytes: usize,
-        for_ms: u64,
-    },
-    /// Every disk operation blocks, as on a frozen file system or a dead volume.
-    DiskFreeze {
-        target: Target,
-        for_ms: u64,
-    },
-    WriteError {
-        target: Target,
-        down_ms: u64,
-    },
-    FsyncError {
-        target: Target,
-        down_ms: u64,
-    },
+    DataStall { target: Target, written_bytes: usize, for_ms: u64 },
+    /// Every disk operation blocks, as on a frozen file system or a dead volume. One that is
+    /// canceled meanwhile never takes effect, although a real one might.
+    DiskFreeze { target: Target, for_ms: u64 },
+    /// Every write fails for `down_ms`. The target must exit.
+    WriteError { target: Target, down_ms: u64 },
+    /// Every fsync fails for `down_ms`. The target must exit.
+    FsyncError { target: Target, down_ms: u64 },
     /// An fsync fails and the target's process exits. It restarts with the page cache intact and
     /// runs for `uptime_ms`, after which the power fails.
-    FsyncDataLoss {
-        target: Target,
-        uptime_ms: u64,
-        down_ms: u64,
-    },
+    FsyncDataLoss { target: Target, uptime_ms: u64, down_ms: u64 },
     /// Chosen disk operations fail, such as the next rename of a manifest.
     DiskError(DiskError),
     /// The disk accepts only `slack_bytes` more bytes, and is then full.
@@ -353,17 +275,10 @@ pub enum Fault {
         for_ms: u64,
     },
     /// A bit of the log flips while the target is down.
-    BitRot {
-        target: Target,
-        down_ms: u64,
-    },
+    BitRot { target: Target, down_ms: u64 },
     /// The power fails, and `per_mille` of the target's reads fail during its next start. Its files
     /// are intact, so it must work after another start.
-    ReadError {
-        target: Target,
-        per_mille: u64,
-        down_ms: u64,
-    },
+    ReadError { target: Target, per_mille: u64, down_ms: u64 },
     /// For `for_ms`, reads of the running target's files whose path contains `path` fail with
     /// `EIO`, although the files are intact. The first `skip` succeed, and the next `count` fail.
     FailingReads {
@@ -385,16 +300,11 @@ pub enum Fault {
 
     /// A write to the target's WAL or checkpoint lands at the wrong offset or in the wrong file.
     /// The target encounters the corruption when it starts.
-    MisdirectedWrite {
-        target: Target,
-        down_ms: u64,
-    },
+    MisdirectedWrite { target: Target, down_ms: u64 },
 
     /// Copies the target's disk, like a VM snapshot. At the end of the run, the disk is rolled back
-    /// to that copy (`runner/post_heal/rollback.rs`).
-    Rollback {
-        target: Target,
-    },
+    /// to that copy (`sim/scenario/src/rollback.rs`).
+    Rollback { target: Target },
 
     // --- memory ---
     /// A bit of a value in the target's memory flips.
@@ -419,24 +329,14 @@ pub enum Fault {
     /// A bit flips in a value that only a new data file of the target holds. Then a client
     /// overwrites that value and asks for the old one. Nothing happens if there is no such data
     /// file within `within_ms`.
-    CorruptStoredValue {
-        target: Target,
-        within_ms: u64,
-    },
+    CorruptStoredValue { target: Target, within_ms: u64 },
     /// A bit flips in a snapshot file that the target has just received, before it loads the file.
     /// Nothing happens if none arrives within `within_ms`. With `down_ms`, the target is first
     /// stopped and its checkpoints are corrupted, so that it needs a snapshot.
-    CorruptIncomingSnapshot {
-        target: Target,
-        within_ms: u64,
-        down_ms: Option<u64>,
-    },
+    CorruptIncomingSnapshot { target: Target, within_ms: u64, down_ms: Option<u64> },
     /// Flips a bit at the end of a data file when the target is the leader and a peer requests a
     /// snapshot from it. Does nothing if no peer does so within `within_ms`.
-    CorruptOutgoingSnapshot {
-        target: Target,
-        within_ms: u64,
-    },
+    CorruptOutgoingSnapshot { target: Target, within_ms: u64 },
     /// Every manifest or every data file of the target is damaged while it is down.
     CorruptCheckpoints {
         target: Target,
@@ -446,51 +346,29 @@ pub enum Fault {
     },
     /// Like `corrupt-checkpoints`, but it first waits up to `within_ms` until the target has
     /// deleted all WAL segments but the last. The target then has almost no record of its progress.
-    CorruptAfterWalRelease {
-        target: Target,
-        within_ms: u64,
-        down_ms: u64,
-    },
+    CorruptAfterWalRelease { target: Target, within_ms: u64, down_ms: u64 },
 
     // --- clocks ---
     /// The target's clock runs at `per_mille` thousandths of the true rate.
     #[serde(alias = "clock-skew")]
-    ClockRate {
-        target: Target,
-        per_mille: u64,
-        for_ms: u64,
-    },
+    ClockRate { target: Target, per_mille: u64, for_ms: u64 },
     /// The target's wall clock jumps by `by_ms`. Its monotonic clock is not affected.
-    ClockJump {
-        target: Target,
-        by_ms: i64,
-    },
+    ClockJump { target: Target, by_ms: i64 },
 
     // --- operations ---
-    TransferLeader {
-        to: Target,
-    },
+    /// An operator asks the leader to transfer leadership.
+    TransferLeader { to: Target },
 
     // --- clients ---
     /// A burst of requests, as after an outage.
-    Burst {
-        target: Target,
-        requests: u64,
-    },
+    Burst { target: Target, requests: u64 },
 
     /// One client consumes as much of the target's memory as it can.
-    Greedy {
-        target: Target,
-        for_ms: u64,
-    },
+    Greedy { target: Target, for_ms: u64 },
     // --- members ---
     /// An operator adds a member and starts it. With `promote`, a learner is promoted as soon as
     /// the server allows it.
-    AddMember {
-        slot: usize,
-        learner: bool,
-        promote: bool,
-    },
+    AddMember { slot: usize, learner: bool, promote: bool },
     /// An operator gives the target a second peer URL. With `moves`, the new URL replaces the
     /// original one.
     UpdateMember {
@@ -505,10 +383,7 @@ pub enum Fault {
         loses_disk: bool,
     },
     /// The target and its disk are lost. An operator removes it and adds a new member.
-    ReplaceMember {
-        target: Target,
-        slot: usize,
-    },
+    ReplaceMember { target: Target, slot: usize },
 }
 
 /// The topology of a partition. Informational only.

@@ -1,7 +1,7 @@
 //! What happens in a run, as data: the cluster's options, the workload and the faults.
 //!
 //! A [`Plan`] is generated from a seed, read from TOML, or derived from a flight recording.
-//! [`fault`] defines the faults, `nemesis` generates them, and `sim/runner` executes plans.
+//! [`fault`] defines the faults, `nemesis` generates them, and `sim/faults` injects them.
 
 // This crate is internal to the simulator and tests, so obvious items need no docs.
 #![allow(missing_docs)]

@@ -15,7 +15,7 @@ pub const NORMAL_CLOCK_RATES: RangeInclusive<u64> = 900..=1100;
 const FEW_PENDING_MAX: u64 = 100;
 
 /// The mode of a run: which faults are injected and what must hold at the end. See
-/// `docs/internals/simulation.md`.
+/// `docs/internals/simulation-reference.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {

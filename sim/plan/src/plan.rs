@@ -25,7 +25,7 @@ const LARGE_PLAN_PER_MILLE: u64 = 400;
 pub(crate) const DURATION_MS_MAX: u64 = 480_000;
 
 /// Everything that a run depends on: seed, mode, cluster options, workload and faults. Edit it as
-/// TOML; `docs/internals/simulation.md` describes the format.
+/// TOML; `docs/internals/simulation-reference.md` describes the format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Plan {
@@ -54,11 +54,11 @@ pub struct Plan {
     pub second_phase: Option<Phase>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disaster: Option<Disaster>,
-    /// A majority loses data (`runner/majority_data_loss`). The run takes only the seed, the
+    /// A majority loses data (`runner/worlds`). The run takes only the seed, the
     /// network and the thresholds from this plan.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub majority_data_loss: bool,
-    /// The members are the pods of a StatefulSet (`runner/statefulset`). The run generates its own
+    /// The members are the pods of a StatefulSet (`runner/worlds`). The run generates its own
     /// faults and clients.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub statefulset: bool,

@@ -1,5 +1,5 @@
 //! Checks that run after the cluster has healed. Most inject one more known disturbance and require
-//! a specific reaction. `Plan::is_eligible_for` determines eligibility, and `runner/post_heal/`
+//! a specific reaction. `Plan::is_eligible_for` determines eligibility, and `runner/scripts/`
 //! executes them.
 
 use crate::options::Options;

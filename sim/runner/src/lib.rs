@@ -1,8 +1,8 @@
-//! Executes a plan on a simulated cluster: `phases` starts the clients, injects the `faults`, heals
-//! the cluster and checks the history.
+//! Executes a plan. `phases` is its script: it starts the clients, injects the faults, heals the
+//! cluster and runs the checks in `scripts`. `worlds` and `store` are other kinds of run.
 //!
-//! The other modules script particular kinds of runs. This crate mostly waits, so it is built
-//! without optimization. Per-message code belongs in `sim/cluster`.
+//! This crate mostly waits, so it is built without optimization. Per-message code belongs in
+//! `sim/cluster`.
 //!
 //! This crate is empty unless it is built with `--cfg madsim`, as `cargo sim` does.
 

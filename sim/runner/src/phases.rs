@@ -1,4 +1,4 @@
-//! Runs a cluster of real servers in the simulated runtime: executes a plan and checks the result.
+//! The script that executes a plan.
 //!
 //! In the first phase, clients work while the plan's faults pile up. Then the cluster is healed. In
 //! the second phase the clients work again, and a single fault hits a healthy cluster, so the
