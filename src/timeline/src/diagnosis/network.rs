@@ -45,15 +45,19 @@ pub(super) fn faults(evidence: &Evidence, others: &[Cause]) -> NetworkFaults {
 
     let mut delays = delays(&links, evidence);
     let mut link_failures: Vec<Cause> = links.iter().flat_map(Link::link_failures).collect();
+    let all_failures = link_failures.clone();
     for failure in &mut link_failures {
         rejection::explain_link_failure(evidence, failure);
 
         // Packet loss can explain a short silence. It can explain a longer one if round trips are
-        // also slow, or if there is no other link that would show them.
+        // also slow, if there is no other link that would show them, or if other links meanwhile
+        // fall silent in turn.
         let period = failure.from..failure.to;
         let is_amid_delays = delays.iter().any(|delay| overlap(&(delay.from..delay.to), &period));
         let is_only_link = links.iter().filter(|link| link.alive.overlaps(&period)).count() == 1;
-        let may_be_lossy = is_amid_delays || is_only_link;
+        let meanwhile =
+            all_failures.iter().filter(|other| overlap(&(other.from..other.to), &period));
+        let may_be_lossy = is_amid_delays || is_only_link || are_staggered(meanwhile);
         let certain_us = if may_be_lossy { LOSS_GAP_US } else { PARTITION_MIN_US };
         if failure.kind == CauseKind::Partition && failure.to - failure.from < certain_us {
             failure.kind = CauseKind::Silence;
@@ -66,6 +70,13 @@ pub(super) fn faults(evidence: &Evidence, others: &[Cause]) -> NetworkFaults {
     }
     faults.causes.extend(delays);
     faults
+}
+
+/// Whether one link fails after another has recovered, as with packet loss. In a partition, all
+/// affected links fail at the same time.
+fn are_staggered<'a>(failures: impl Iterator<Item = &'a Cause> + Clone) -> bool {
+    let first_end = failures.clone().map(|failure| failure.to).min();
+    first_end < failures.map(|failure| failure.from).max()
 }
 
 /// Merges slow round trips and the brief link failures among them into one cause. With a third of
@@ -88,13 +99,8 @@ fn take_unreliable_links(
         let is_within = |cause: &Cause| overlap(&(cause.from..cause.to), &episode);
         let is_part = |failure: &Cause| is_short(failure) && is_within(failure);
 
-        // In a partition, all affected links fail at the same time. With packet loss, one link
-        // fails after another has recovered.
         let failures = link_failures.iter().filter(|failure| is_part(failure));
-        let first_end = failures.clone().map(|failure| failure.to).min();
-        let last_start = failures.map(|failure| failure.from).max();
-        let are_staggered = first_end < last_start;
-        if !are_staggered || !delays.iter().any(is_within) {
+        if !are_staggered(failures) || !delays.iter().any(is_within) {
             continue;
         }
 

@@ -409,6 +409,16 @@ fn possible_packet_loss_is_not_a_certain_partition() {
 }
 
 #[test]
+fn silence_while_other_links_fall_silent_in_turn_may_be_packet_loss() {
+    let m0 = Process::new(0, 0..=40).has_silent_peer(2, 10..=18).has_silent_peer(1, 15..=17);
+    let m1 = Process::new(1, 0..=40).has_silent_peer(2, 11..=13);
+
+    let causes = causes(&observe([m0, m1, Process::new(2, 0..=40)]));
+    assert!(causes.iter().all(|cause| cause.starts_with("messages are lost")), "{causes:?}");
+    assert!(causes[0].contains("m0 and m2"), "{causes:?}");
+}
+
+#[test]
 fn silence_on_the_only_remaining_link_may_be_packet_loss() {
     let causes_until = |end| {
         let m0 = Process::new(0, 0..=40).has_silent_peer(2, 5..=40).has_silent_peer(1, 10..=end);
