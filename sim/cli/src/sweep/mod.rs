@@ -163,7 +163,7 @@ impl Sweep {
             let sender = sender.clone();
             let origin = report.origin.clone();
             let planned = planned.clone();
-            workers.push(thread::spawn(move || {
+            let worker = thread::Builder::new().spawn(move || {
                 for seed in std::iter::from_fn(|| seeds.lock().next()) {
                     let began = Instant::now();
                     let outcome = run::run(&plans.generate(seed), false);
@@ -173,7 +173,8 @@ impl Sweep {
                         return;
                     }
                 }
-            }));
+            });
+            workers.push(worker.expect("failed to spawn a thread"));
         }
         (receiver, workers)
     }
