@@ -24,7 +24,12 @@ fn flapping(election_ms: u64, end: u64) -> Observations {
         let mut process = process.during(0..=end, |summary, second| {
             let is_down = |at: u64| flaps().find(|flap| flap.contains(&at));
             let silent_us = is_down(second * SECOND).map_or(0, |flap| second * SECOND - flap.start);
-            summary.vitals.as_mut().unwrap().silent_ms.insert(id(peer), silent_us / 1_000);
+            summary
+                .vitals
+                .as_mut()
+                .expect("a summary has vitals")
+                .silent_ms
+                .insert(id(peer), silent_us / 1_000);
 
             if member == 0 {
                 let heartbeats =
@@ -108,7 +113,10 @@ fn stalled_commit_index_is_an_outage_even_if_no_write_fails() {
     let until = |end| observe([writes(Process::new(0, 0..=end), 10..15)]);
 
     assert_eq!(downtime_ms(&until(40)), 5_000);
-    assert_eq!(diagnose(&until(14)).headline().unwrap(), "No write has committed for 4.00 s.");
+    assert_eq!(
+        diagnose(&until(14)).headline().expect("an outage"),
+        "No write has committed for 4.00 s."
+    );
 }
 
 #[test]
