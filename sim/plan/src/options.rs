@@ -124,6 +124,10 @@ pub struct Options {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host_names: Option<HostNames>,
     pub transport: Transport,
+    /// Whether the initial members open their peer ports at the same instant. Each then waits an
+    /// election timeout for the others, which do not serve yet, to say whether a cluster exists.
+    /// Otherwise a member refuses connections until it first serves, as if it were started later.
+    pub starts_together: bool,
     pub wire: Wire,
     pub source: SettingsSource,
     /// Additional flags for all members, by name.
@@ -136,7 +140,12 @@ pub struct Options {
 impl Default for Options {
     /// The defaults of a plan file: three members with the production settings, on a fast LAN.
     fn default() -> Options {
-        Options { latency_us: (200, 900), fsync_us: (300, 2_000), ..Options::production(3) }
+        Options {
+            latency_us: (200, 900),
+            fsync_us: (300, 2_000),
+            starts_together: false,
+            ..Options::production(3)
+        }
     }
 }
 
@@ -447,6 +456,7 @@ impl Options {
             kubeadm: true,
             flags: flags.map(|(name, value)| (name.into(), value.into())).into(),
             wire: self.wire,
+            starts_together: self.starts_together,
             // Keep the short timeouts: with the production ones, a run has time for few elections.
             heartbeat_ms: self.heartbeat_ms,
             election_ms: self.election_ms,
@@ -486,6 +496,7 @@ impl Options {
             host_names: None,
             old_feature_version: default_old_feature_version(),
             transport: Transport::Http2,
+            starts_together: true,
             wire: Wire::default(),
             source: SettingsSource::Flags,
             flags: BTreeMap::new(),
@@ -542,6 +553,7 @@ impl Options {
             auto_compaction_ms: generate_auto_compaction(seed),
             lease_checkpoint_ms: generate_lease_checkpoints(seed),
             transport: Transport::generate(seed),
+            starts_together: SimRng::new(seed, "options/start").chance(150),
             wire: Wire::generate(seed),
             source: *SimRng::new(seed, "options/source").pick(&[Flags, Flags, Variables, File]),
             thresholds: Thresholds {

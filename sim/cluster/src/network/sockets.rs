@@ -1,6 +1,7 @@
 //! Simulated TCP connections. They wrap those of madsim, and add buffers that fill up, short reads
 //! and writes, stalls, resets, half-closing, and connection attempts that get no response.
 
+use super::addresses::peer_address;
 use crate::owned::Undo;
 use detcd_net::{Accepted, Listen, Opened};
 use futures::FutureExt;
@@ -50,6 +51,9 @@ struct Sockets {
     connections: Vec<(IpAddr, Weak<Mutex<Connection>>)>,
     redirects: BTreeMap<SocketAddr, SocketAddr>,
     failing_accepts: Vec<IpAddr>,
+    /// The initial members that seem to be down until they first serve. See
+    /// `Options::starts_together`.
+    not_yet_up: Vec<IpAddr>,
     /// The machines whose connection attempts are dropped.
     blocked_dialers: Vec<NodeId>,
     /// Outbound peer bandwidth limit per member.
@@ -72,6 +76,14 @@ struct ImpairedLinks {
 }
 
 impl Sockets {
+    /// The queue of the listener at `address`. `None` if connections to it are refused.
+    fn backlog(&self, address: SocketAddr) -> Option<Arc<Backlog>> {
+        if PEER_PORTS.contains(&address.port()) && self.not_yet_up.contains(&address.ip()) {
+            return None;
+        }
+        self.listeners.get(&address)?.upgrade()
+    }
+
     /// Picks how long a packet takes on a link. `None` if it takes the usual time.
     fn sample_latency(&mut self, link: (IpAddr, IpAddr)) -> Option<Duration> {
         let mut latency = Duration::ZERO;
@@ -149,6 +161,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Sets up the sockets of the run on this thread.
 pub fn begin(seed: u64, options: &Options) {
+    let staggered = if options.starts_together { 0 } else { options.members };
     SOCKETS.set(Some(Sockets {
         wire: options.wire,
         carry_grpc: options.uses_tcp(),
@@ -157,6 +170,7 @@ pub fn begin(seed: u64, options: &Options) {
         connections: Vec::new(),
         redirects: BTreeMap::new(),
         failing_accepts: Vec::new(),
+        not_yet_up: (0..staggered).map(|member| peer_address(member).ip()).collect(),
         blocked_dialers: Vec::new(),
         bytes_per_second: None,
         link_free_at: BTreeMap::new(),
@@ -356,8 +370,7 @@ impl SimSocket {
             let to =
                 with_sockets(|sockets| sockets.redirects.get(&address).copied().unwrap_or(address));
             let connected = TcpStream::connect(to).await;
-            let backlog =
-                with_sockets(|sockets| sockets.listeners.get(&to).and_then(Weak::upgrade));
+            let backlog = with_sockets(|sockets| sockets.backlog(to));
             let Some(backlog) = backlog else {
                 return Err(io::Error::new(ErrorKind::ConnectionRefused, "connection refused"));
             };
@@ -516,6 +529,9 @@ impl SimListener {
 impl Listen for SimListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async {
+            if PEER_PORTS.contains(&self.tcp.local_addr()?.port()) {
+                with_sockets(|sockets| sockets.not_yet_up.retain(|ip| *ip != self.ip));
+            }
             if with_sockets(|sockets| sockets.failing_accepts.contains(&self.ip)) {
                 return Err(io::Error::other("too many open files"));
             }
