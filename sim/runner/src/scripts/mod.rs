@@ -11,6 +11,7 @@ mod lease_failover;
 mod space;
 mod wrong_urls;
 
+use detcd_timeline::record::EventKind;
 use sim_check::history::calls::Request;
 use sim_cluster::members::waiting::{agreed_leader, limit, wait_for_leader};
 use sim_plan::post_heal_check::PostHealCheck;
@@ -32,6 +33,7 @@ pub(crate) async fn run(cluster: &Cluster) {
 
     // The rollback check may have left members down.
     if plan.checks.contains(&PostHealCheck::Rollback) {
+        note_skipped(cluster, "they cannot follow the rollback check");
         return;
     }
 
@@ -39,6 +41,7 @@ pub(crate) async fn run(cluster: &Cluster) {
     if plan.workload.users {
         let disable = Request::AuthDisable(Default::default());
         if sim.run_client(|mut root| async move { root.call_any(disable).await }).await.is_err() {
+            note_skipped(cluster, "authentication could not be disabled");
             return;
         }
     }
@@ -54,6 +57,16 @@ pub(crate) async fn run(cluster: &Cluster) {
     if let Some(disaster) = plan.disaster {
         let action = "a majority is lost, and one member is forced into a new cluster";
         run_labeled(sim, "disaster", action, disaster::run(cluster, disaster)).await;
+    }
+}
+
+/// Tells the plan's author if the checks that follow the history check do not run.
+fn note_skipped(cluster: &Cluster, reason: &str) {
+    let sim = cluster.internals();
+    let has_more = sim.plan().checks.iter().any(|check| *check > PostHealCheck::Rollback);
+    if has_more || sim.plan().disaster.is_some() {
+        let note = format!("the remaining checks are skipped: {reason}");
+        sim.event_log().add_to_timeline(None, || EventKind::Note(note));
     }
 }
 

@@ -9,6 +9,7 @@ use detcd_env::Disk;
 use detcd_server::Caller;
 use detcd_storage::data_file;
 use detcd_storage::manifest::{self, Manifest};
+use detcd_timeline::record::EventKind;
 use futures::executor::block_on;
 use sim_check::guarantee::Guarantee;
 use sim_cluster::members::waiting::{agreed_leader, limit, wait_for_leader, wait_until};
@@ -74,6 +75,8 @@ async fn execute(cluster: &Cluster, all: &[usize]) -> Result<(), SpaceError> {
         restart_with_orphan(cluster, *rng.pick(all)).await?;
     }
     if !SEGMENT_BYTES.contains(&plan.options.wal_segment_bytes) {
+        let note = format!("no disk is filled: `wal_segment_bytes` is not in {SEGMENT_BYTES:?}");
+        cluster.internals().event_log().add_to_timeline(None, || EventKind::Note(note));
         return Ok(());
     }
 
