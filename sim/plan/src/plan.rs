@@ -665,6 +665,9 @@ impl Plan {
                 Fault::Delay { from_ms, to_ms, .. } if from_ms >= to_ms => {
                     return Err(InvalidPlan::EmptyLatencyRange);
                 }
+                Fault::FsyncSlow { from_ms, to_ms, .. } if from_ms > to_ms => {
+                    return Err(InvalidPlan::EmptyLatencyRange);
+                }
                 Fault::Delay { links, .. } | Fault::Loss { links, .. }
                     if !links.is_empty() && !self.options.uses_tcp() =>
                 {
@@ -730,6 +733,14 @@ mod tests {
         let mut plan = Plan::generate(7, Some(Mode::Safety));
         edit(&mut plan);
         Plan::from_toml(&plan.to_toml()).unwrap_err()
+    }
+
+    #[test]
+    fn a_reversed_range_of_fsync_latencies_is_rejected() {
+        let text = "[[actions]]\nat_ms = 1\nfault = 'slow-fsync'\ntarget = 'm0'\n\
+                    for_ms = 9\nfrom_ms = 50\nto_ms = 5";
+
+        assert_eq!(Plan::from_toml(text).unwrap_err(), InvalidPlan::EmptyLatencyRange);
     }
 
     #[test]
