@@ -148,6 +148,8 @@ const MADSIM_BUDGET: &[(&str, usize)] = &[
     ("sim/runner/src/lib.rs", 1),
     ("sim/scenario/src/lib.rs", 1),
     ("tests/scenarios/src/lib.rs", 1),
+    ("examples/election/tests/channel.rs", 1),
+    ("examples/election/tests/simulation.rs", 1),
 ];
 
 /// Length limits count only code, not blank lines or comments.

@@ -1,5 +1,5 @@
-//! Checks that `etcd-client` can use authentication and each kind of stream on the channel, and that
-//! the simulator leaves this program its own `tracing` subscriber.
+//! Checks that `etcd-client` can use authentication and each kind of stream on the channel, and
+//! that the simulator leaves this program its own `tracing` subscriber.
 
 #![cfg(madsim)]
 

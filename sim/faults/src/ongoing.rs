@@ -117,8 +117,8 @@ impl Faults {
         })
     }
 
-    /// Tracks a fault on a machine that is not a member. `like` gives it its class, and `apply` puts
-    /// it into effect. Returns its number for [`end`](Self::end).
+    /// Tracks a fault on a machine that is not a member. `like` gives it its class, and `apply`
+    /// puts it into effect. Returns its number for [`end`](Self::end).
     pub fn begin_outside(&self, like: Fault, words: String, apply: impl FnOnce() -> Undo) -> usize {
         self.start_on(Vec::new(), like, words, |_| apply())
     }

@@ -6,9 +6,7 @@ use futures::executor::block_on;
 use std::path::{Path, PathBuf};
 
 pub use crate::disk::DATA_DIR;
-
-/// The directory of the log, if it is outside of the data directory.
-pub const WAL_DIR: &str = "/log";
+pub use crate::disk::faults::WAL_DIR;
 
 /// The directory in which a member keeps its log.
 pub fn wal_dir(disk: &SimDisk) -> PathBuf {

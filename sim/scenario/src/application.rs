@@ -1,46 +1,16 @@
 //! A user's own application, on simulated machines beside the cluster.
 
+use crate::app_machine::{AppMachine, Channel, Main};
 use crate::cluster::{Cluster, Member};
 use crate::faults::ActiveFault;
-use crate::time::secs;
-use detcd_env::locks::Mutex;
 use futures::FutureExt;
-use futures::future::LocalBoxFuture;
-use madsim::runtime::Handle;
-use madsim::task::NodeId;
-use sim_check::guarantee::Guarantee;
-use sim_cluster::caller::Caller;
-use sim_cluster::launcher::logs;
-use sim_cluster::members::cluster::Cluster as SimCluster;
 use sim_cluster::owned::Undo;
-use sim_machine::random::SimRng;
 use sim_plan::fault::describe::names;
 use sim_plan::fault::{Fault, Target};
-use sim_report::isolation::take_panic;
 use std::cell::RefCell;
 use std::fmt::Display;
-use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
-use tonic::body::Body;
-use tower::BoxError;
-use tower::util::BoxCloneSyncService;
-
-/// How long an application stays down after it has returned an error.
-const RESTART_DELAY: Duration = secs(1);
-
-/// A gRPC channel to the cluster, for a client built on tonic 0.14. With the `etcd-client` crate
-/// and its `raw-channel` feature, pass it to `Client::from_channel` as `Channel::Custom(channel)`.
-///
-/// It connects to all members, sends each RPC to the next one whose connection is ready, and waits
-/// while there is none. It retries nothing. A stream stays on its member, and fails when that
-/// connection breaks. It sends no keepalive pings and sets no timeout, so an RPC to a paused or
-/// partitioned member hangs until the fault ends.
-pub type Channel = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, BoxError>;
-
-/// The entry point of an application. Its error is already formatted.
-type Main = dyn Fn(Channel) -> LocalBoxFuture<'static, Result<(), String>> + Send + Sync;
 
 /// An application on its own machine. Clones refer to the same application.
 #[derive(Clone)]
@@ -49,25 +19,6 @@ pub struct App {
     machine: Arc<AppMachine>,
     /// The numbers of its crashes, which may have ended.
     crashes: Rc<RefCell<Vec<usize>>>,
-}
-
-/// The part of an application that its own tasks and its faults share.
-pub(crate) struct AppMachine {
-    sim: SimCluster,
-    name: String,
-    /// Its number in the trace.
-    client: u64,
-    node: NodeId,
-    main: Box<Main>,
-    state: Mutex<State>,
-}
-
-#[derive(Default)]
-struct State {
-    boots: u64,
-    /// The number of faults that keep it down, and of those that pause it.
-    holds: u32,
-    pauses: u32,
 }
 
 /// # Applications
@@ -106,16 +57,7 @@ impl Cluster {
         let is_taken = event_log.lock().client_names.values().any(|other| other == name);
         assert!(!is_taken, "there is already a client or an application named {name}");
 
-        let client = Caller::new(&self.sim).client;
-        let node = self.sim.client_node(client).id();
-        event_log.lock().client_names.insert(client, name.to_string());
-        event_log.lock().has_application = true;
-        logs::trace_application(event_log, node, name);
-
-        let (sim, name) = (self.sim.clone(), name.to_string());
-        let machine =
-            Arc::new(AppMachine { sim, name, client, node, main, state: Mutex::default() });
-        machine.start();
+        let machine = AppMachine::launch(&self.sim, name, main);
         self.apps.borrow_mut().push(machine.clone());
         self.app(machine)
     }
@@ -185,83 +127,5 @@ impl App {
     fn begin(&self, like: Fault, words: String, apply: impl FnOnce() -> Undo) -> ActiveFault {
         let faults = self.cluster.faults.clone();
         ActiveFault { number: faults.begin_outside(like, words, apply), faults }
-    }
-}
-
-impl AppMachine {
-    fn start(self: &Arc<Self>) {
-        let runtime = Handle::current();
-        runtime.kill(self.node);
-        runtime.restart(self.node);
-        self.sim.event_log().line(format_args!("{} starts", self.name));
-
-        // The application's future need not be `Send`, so it has to be created on its node.
-        let machine = self.clone();
-        runtime.get_node(self.node).expect("the node should exist").spawn(async move {
-            drop(madsim::task::spawn_local(machine.run()));
-        });
-    }
-
-    /// Runs one process of the application.
-    async fn run(self: Arc<Self>) {
-        let event_log = self.sim.event_log();
-        let main = async { (self.main)(self.channel()).await };
-        match AssertUnwindSafe(main).catch_unwind().await {
-            Ok(Ok(())) => {
-                event_log.note(&format!("{} has finished", self.name));
-                Handle::current().kill(self.node);
-            }
-            Ok(Err(error)) => {
-                event_log.note(&format!("{} has failed: {error}", self.name));
-                self.sim.undo_after(RESTART_DELAY, self.hold_down());
-            }
-            Err(_) => {
-                event_log.fail(Guarantee::Assertion, format!("{}: {}", self.name, take_panic()))
-            }
-        }
-    }
-
-    /// A channel without connections. Each process begins with a random member.
-    fn channel(&self) -> Channel {
-        self.state.lock().boots += 1;
-        let label = format!("app/{}/{}", self.name, self.state.lock().boots);
-        let mut endpoints = self.sim.current();
-        SimRng::new(self.sim.plan().seed, &label).shuffle(&mut endpoints);
-
-        let wire = Caller::numbered(&self.sim, self.client).application_wire(endpoints);
-        Channel::new(tower::service_fn(move |request| {
-            wire(request).map(|response| response.map_err(BoxError::from))
-        }))
-    }
-
-    fn hold_down(self: &Arc<Self>) -> Undo {
-        self.state.lock().holds += 1;
-        Handle::current().kill(self.node);
-
-        let machine = self.clone();
-        self.sim.undo(move |_| {
-            let mut state = machine.state.lock();
-            state.holds -= 1;
-            if state.holds == 0 {
-                // The new process is not paused.
-                state.pauses = 0;
-                drop(state);
-                machine.start();
-            }
-        })
-    }
-
-    fn pause(self: &Arc<Self>) -> Undo {
-        self.state.lock().pauses += 1;
-        Handle::current().pause(self.node);
-
-        let machine = self.clone();
-        self.sim.undo(move |_| {
-            let mut state = machine.state.lock();
-            state.pauses = state.pauses.saturating_sub(1);
-            if state.pauses == 0 {
-                Handle::current().resume(machine.node);
-            }
-        })
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, Member};
 use crate::machine::{DEFAULT_MACHINE, Machine};
-use crate::script;
+use crate::send::send;
 use crate::time::{DEFAULT_TIMEOUT, timeout};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb as pb;
@@ -170,7 +170,7 @@ impl Client {
             Route::Member(member) => Some(member),
             Route::Failover(_) => None,
         };
-        Ok(self.machine.run(script::send(self.caller(), member, request)).await?)
+        Ok(self.machine.run(send(self.caller(), member, request)).await?)
     }
 
     pub(crate) fn endpoints(&self) -> Vec<Member> {

@@ -1,6 +1,6 @@
 //! The handle through which a script observes the cluster and runs concurrent tasks.
 
-use crate::application::AppMachine;
+use crate::app_machine::AppMachine;
 use crate::machine::Machine;
 use crate::time::{DEFAULT_TIMEOUT, expect_within, millis, poll, sleep, timeout, until};
 use futures::FutureExt;

@@ -19,6 +19,7 @@
 // All requests fail in the same ways, which `Client` and `Watch` document once.
 #![allow(clippy::missing_errors_doc)]
 
+mod app_machine;
 mod application;
 mod auth;
 mod client;
@@ -37,12 +38,14 @@ mod rollback;
 mod run;
 mod scenario;
 mod script;
+mod send;
 mod snapshot;
 mod time;
 mod verdict;
 mod watch;
 
-pub use application::{App, Channel};
+pub use app_machine::Channel;
+pub use application::App;
 pub use auth::Permission;
 pub use client::{Client, Error};
 pub use cluster::{Cluster, Member, Task};

@@ -48,8 +48,8 @@ impl Client {
 /// # Disaster recovery
 impl Cluster {
     /// Stops all members, replaces each voter's data as `etcdutl snapshot restore` does, starts the
-    /// voters, and waits until they serve. All faults, tasks and streams end first, and applications
-    /// restart afterwards.
+    /// voters, and waits until they serve. All faults, tasks and streams end first, and
+    /// applications restart afterwards.
     ///
     /// Writes after the snapshot are lost by design. The checkers therefore verify the history so
     /// far, and continue with a new one that starts from the snapshot.

@@ -8,6 +8,7 @@ mod case;
 mod cpu_time;
 pub(crate) mod mutants;
 mod probe;
+mod site;
 mod unreached;
 
 use crate::threads;

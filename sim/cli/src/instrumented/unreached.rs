@@ -1,6 +1,6 @@
 //! Lists the code that no simulated run reaches, for `cargo sim mutants unreached`.
 
-use super::mutants::Site;
+use super::site::Site;
 use super::{MARK_FALSE, MARK_TRUE};
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,10 +1,12 @@
 //! The faults of a simulated disk, and its counters.
 
-use crate::directories::WAL_DIR;
 use crate::disk::errors::{Errno, Syscall};
 use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
+
+/// The directory of the log, if it is outside of the data directory.
+pub const WAL_DIR: &str = "/log";
 
 /// A disk's current fault configuration.
 #[derive(Clone, Debug)]

@@ -14,6 +14,7 @@ pub mod errors;
 pub mod faults;
 mod filesystem;
 mod handle;
+pub mod injection;
 mod pages;
 #[cfg(test)]
 mod tests;

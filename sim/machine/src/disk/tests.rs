@@ -1,8 +1,9 @@
 //! Tests that each fault behaves as documented, and that only faults meant to destroy synced data
 //! do so.
 
-use super::errors::{ErrorRule, InjectedErrors, Syscall};
+use super::errors::{ErrorRule, Syscall};
 use super::faults::{DiskFaults, Operation};
+use super::injection::InjectedErrors;
 use super::*;
 use bytes::Bytes;
 use detcd_env::{Disk, File};
