@@ -35,6 +35,7 @@ pub(super) fn causes(members: &[Member], window: &Period, election_us: u64) -> V
         causes.extend(rules.down(member));
         causes.extend(rules.slow_disk(member));
         causes.extend(rules.paused(member, &causes));
+        causes.extend(rules.paused_follower(member, &causes));
         causes.extend(rules.unreachable(member, &causes));
     }
     causes.extend(rules.failed_links(&causes));
@@ -207,6 +208,48 @@ impl Rules<'_> {
         unexplained
             .map(|delay| Cause::of_member(CauseKind::Paused, member, delay, evidence.to_string()))
             .collect()
+    }
+
+    /// A running follower campaigns, and logs that, at most two election timeouts after its last
+    /// heartbeat. So one that stays silent for longer while its own leader campaigns did not run.
+    fn paused_follower(&self, member: usize, known: &[Cause]) -> Vec<Cause> {
+        let own = &self.members[member];
+        let explained = periods_of(known, member);
+        let silences = own.times.windows(2).map(|pair| pair[0]..pair[1]);
+        let mut causes = Vec::new();
+        for silence in silences.filter(|silence| length_us(silence) > 2 * self.election_us) {
+            let Some(leader) = self.leader_of(own, silence.start) else { continue };
+            let campaigns = &self.contacts[leader][member].unanswered;
+            let overlap = campaigns.intersection(&Periods::one(&silence));
+            let Some(campaign) = overlap.iter().next() else { continue };
+            if length_us(&campaign) <= 2 * self.election_us {
+                continue;
+            }
+
+            // A leader steps down after an election timeout without a response from a majority.
+            let losses = times_of(&self.members[leader], |event| {
+                matches!(event, LogEvent::Leader { new: None, .. })
+            });
+            let stepped_down = losses.into_iter().rfind(|at| *at <= campaign.start);
+            let from = stepped_down.unwrap_or(campaign.start).saturating_sub(self.election_us);
+            let period = from.max(silence.start)..silence.end;
+            if !explained.overlaps(&period) && own.running().overlaps(&period) {
+                let evidence = "its leader stepped down and got no response, but it logged no \
+                                election of its own (CPU starvation and a hung disk look the same)";
+                causes.push(Cause::of_member(CauseKind::Paused, member, period, evidence.into()));
+            }
+        }
+        causes
+    }
+
+    /// The leader that a member knew at this time. `None` if its log does not say.
+    fn leader_of(&self, member: &Member, time: WallMicros) -> Option<usize> {
+        let known = member.events().rev().find_map(|(at, event)| match event {
+            LogEvent::Leader { new, .. } if *at <= time => Some(*new),
+            _ => None,
+        });
+        let id = known??;
+        self.members.iter().position(|other| other.id == Some(id))
     }
 
     /// A member is unreachable while its log does not show it running, and no peer has contact with

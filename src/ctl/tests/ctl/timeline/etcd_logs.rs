@@ -117,6 +117,13 @@ fn late_heartbeats_without_slow_fsyncs_are_a_pause() {
 }
 
 #[test]
+fn followers_that_stay_silent_without_a_leader_are_paused() {
+    let text = timeline("paused-followers-3.7", &[1, 2, 3]);
+    assert_eq!(fault_count(&text), 2, "{text}");
+    assert_has(&text, &["etcd-2 is paused", "etcd-3 is paused"]);
+}
+
+#[test]
 fn member_without_a_log_is_only_unreachable() {
     let expected = ["There is no log for 3ebc01", "3ebc01 is unreachable", "etcd-2 is down"];
     assert_has(&timeline(KILLED, &[2, 3]), &expected);
