@@ -13,21 +13,26 @@ use detcd_timeline::etcd_logs::{DETECTION_US, EtcdLogs, Timeouts};
 use detcd_timeline::{build_timeline, format_duration};
 use sim_check::expectation;
 use sim_plan::options::Options;
-use sim_plan::replan::{Replan, draft};
+use sim_plan::replan::{Replan, draft, tolerance};
 
 /// Sets the timeouts that the plan will use. Those that the logs do not state are taken out of
 /// `changes`, or else are etcd's defaults. Returns a guess for each default.
 pub(crate) fn set_timeouts(logs: &mut EtcdLogs, changes: &mut Vec<Change>) -> Result<Vec<String>> {
     let mut guesses = Vec::new();
     let mut stated = |setting: Setting, default: u64| {
-        what_if::take(changes, setting).unwrap_or_else(|| {
-            let name = setting.name();
-            guesses.push(format!(
-                "{name} is etcd's default of {default}, because the logs include no startup; if \
-                 yours differs, pass `--set {name}=NUMBER`"
-            ));
-            default
-        })
+        let name = setting.name();
+        if let Some(value) = what_if::take(changes, setting) {
+            eprintln!(
+                "The logs include no startup, so {name}={value} is taken as the cluster's real \
+                 setting. To compare values, list several."
+            );
+            return value;
+        }
+        guesses.push(format!(
+            "{name} is etcd's default of {default}, because the logs include no startup; if yours \
+             differs, pass `--set {name}=NUMBER`"
+        ));
+        default
     };
     let Timeouts { heartbeat_ms, election_ms } = logs.timeouts.unwrap_or_else(|| Timeouts {
         heartbeat_ms: stated(Setting::HeartbeatMs, Timeouts::DEFAULT.heartbeat_ms),
@@ -54,11 +59,21 @@ pub(crate) fn plan_text(
         !diagnosis.causes.is_empty(),
         "these etcd logs show no fault to replay; include every member's log, and a longer period"
     );
-    let Replan { mut plan, names, recorded, from, warnings, .. } =
+    let Replan { mut plan, names, recorded, from, mut warnings, .. } =
         draft(observations, &backdated(logs), timeline, timeout_ms)?;
 
     let record = crate::run::run(&plan, true).record.context("the plan panicked")?;
     plan.expect = Some(expectation::derive(&plan, &record));
+
+    let simulated = build_timeline(&record).outage_time();
+    if simulated + tolerance(&plan, recorded.total) < recorded.total {
+        warnings.push(format!(
+            "etcd was down for at least {}, but the simulated cluster only for {}. Before you \
+             credit detcd, check that the plan's faults are the real ones",
+            format_duration(recorded.total),
+            format_duration(simulated),
+        ));
+    }
 
     guesses.push("each fault may have begun some seconds earlier than etcd's logs show".into());
     guesses.push("the load, the network latency and the normal fsync latency are made up".into());
@@ -76,7 +91,7 @@ pub(crate) fn plan_text(
         printable(&names.join(", ")),
         utc(from),
         recorded.total / 1_000,
-        build_timeline(&record).outage_time() / 1_000,
+        simulated / 1_000,
     );
     let caveats = caveats.iter().map(|caveat| caveat.trim_end_matches('.'));
     let warnings = warnings.iter().map(String::as_str).chain(caveats).map(|one| ("WARNING", one));

@@ -88,6 +88,14 @@ mod tests {
     }
 
     #[test]
+    fn replay_with_much_less_downtime_than_etcd_had_is_flagged() {
+        const WARNING: &str = "# WARNING: etcd was down for at least";
+        // detcd replaces a leader whose disk has stalled, and etcd does not.
+        assert!(draft("stalled-disks-3.7", &[]).0.contains(WARNING));
+        assert!(!draft("paused-followers-3.7", &[]).0.contains(WARNING));
+    }
+
+    #[test]
     fn fault_of_the_leader_is_replayed_on_the_leader() {
         for case in ["isolated-leader-3.5", "paused-leader-3.5"] {
             let (text, incident, _) = draft(case, &[]);

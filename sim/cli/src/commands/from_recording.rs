@@ -21,8 +21,8 @@ pub(super) fn execute(args: FromRecordingArgs) -> Result<()> {
     let outage = RealOutage::read(&paths, &mut changes)?;
     ensure!(
         changes.is_empty(),
-        "only timeout_ms can be set, and the timeouts that etcd logs do not state; use \
-         `replay --set` for others"
+        "the files already state the cluster's settings, so --set cannot change them here; to \
+         try other values, use `replay --set`"
     );
     print!("{}", outage.plan_text()?);
     Ok(())
