@@ -18,10 +18,10 @@ struct Flags {
 impl Flags {
     fn register() -> Flags {
         let flags = Flags { is_fatal: Arc::default(), received: Arc::default() };
-        // The actions run in this order, so a second signal is fatal.
+        // A second signal is deferred too, because `timeout` sends two in quick succession. The
+        // verdict does not wait for running seeds, so there is nothing to cut short.
         for signal in [SIGINT, SIGTERM] {
             flag::register_conditional_default(signal, flags.is_fatal.clone())
-                .and_then(|_| flag::register(signal, flags.is_fatal.clone()))
                 .and_then(|_| flag::register_usize(signal, flags.received.clone(), signal as usize))
                 .expect("these signals can be handled");
         }
