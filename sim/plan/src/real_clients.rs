@@ -57,8 +57,10 @@ impl Plan {
     /// A fault that makes the triggering member useless to its clients.
     fn disconnecting_fault(&self, rng: &mut SimRng) -> Fault {
         let target = Target::Trigger;
-        let for_ms = rng.log_between(self.options.heartbeat_ms, 3 * self.options.election_ms);
-        let kinds = if self.mode == Mode::CrashAndCorrupt { 2 } else { 7 };
+        // This mode has only crashes, and needs the member back in time to recover.
+        let (kinds, timeouts) = if self.mode == Mode::CrashAndCorrupt { (2, 2) } else { (7, 3) };
+        let longest_ms = timeouts * self.options.election_ms;
+        let for_ms = rng.log_between(self.options.heartbeat_ms, longest_ms);
         match rng.below(kinds) {
             0 => Fault::Kill { target, down_ms: for_ms },
             1 => Fault::Terminate { target, signals: 1, down_ms: for_ms },
