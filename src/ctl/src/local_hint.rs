@@ -7,6 +7,7 @@ use detcd_jwt::KeyError;
 use detcd_net::tls::TlsError;
 use detcd_storage::bbolt::BboltError;
 use detcd_storage::{BackupDefect, BackupError, RestoreError, SalvageError, StorageError};
+use detcd_timeline::InputError;
 use detcd_timeline::recording::ReadError;
 use std::error::Error;
 use std::io::{self, ErrorKind};
@@ -39,6 +40,8 @@ pub(crate) fn for_error(error: &(dyn Error + 'static)) -> Option<&'static str> {
         for_storage(error)
     } else if let Some(SalvageError::Write { error, .. }) = error.downcast_ref() {
         for_io(error)
+    } else if let Some(InputError::Recording(error)) = error.downcast_ref() {
+        for_error(error)
     } else if let Some(ReadError::Io { error, .. }) = error.downcast_ref() {
         for_io(error)
     } else if let Some(ReadError::NewerFormat { .. }) = error.downcast_ref() {
