@@ -76,12 +76,8 @@ struct ImpairedLinks {
 }
 
 impl Sockets {
-    /// The queue of the listener at `address`. `None` if connections to it are refused.
-    fn backlog(&self, address: SocketAddr) -> Option<Arc<Backlog>> {
-        if PEER_PORTS.contains(&address.port()) && self.not_yet_up.contains(&address.ip()) {
-            return None;
-        }
-        self.listeners.get(&address)?.upgrade()
+    fn is_not_yet_up(&self, address: SocketAddr) -> bool {
+        PEER_PORTS.contains(&address.port()) && self.not_yet_up.contains(&address.ip())
     }
 
     /// Picks how long a packet takes on a link. `None` if it takes the usual time.
@@ -153,6 +149,10 @@ thread_local! {
 
 fn with_sockets<T>(work: impl FnOnce(&mut Sockets) -> T) -> T {
     SOCKETS.with_borrow_mut(|sockets| work(sockets.as_mut().expect("run should have started")))
+}
+
+fn refused() -> io::Error {
+    io::Error::new(ErrorKind::ConnectionRefused, "connection refused")
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -369,10 +369,16 @@ impl SimSocket {
         loop {
             let to =
                 with_sockets(|sockets| sockets.redirects.get(&address).copied().unwrap_or(address));
+            if with_sockets(|sockets| sockets.is_not_yet_up(to)) {
+                timer::sleep(Duration::from_millis(1)).await;
+                return Err(refused());
+            }
+
             let connected = TcpStream::connect(to).await;
-            let backlog = with_sockets(|sockets| sockets.backlog(to));
+            let backlog =
+                with_sockets(|sockets| sockets.listeners.get(&to).and_then(Weak::upgrade));
             let Some(backlog) = backlog else {
-                return Err(io::Error::new(ErrorKind::ConnectionRefused, "connection refused"));
+                return Err(refused());
             };
 
             if let Ok(tcp) = connected {
