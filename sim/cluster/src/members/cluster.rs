@@ -115,6 +115,11 @@ impl Cluster {
     ) -> (Cluster, mpsc::UnboundedReceiver<Stop>) {
         let runtime = Handle::current();
         sockets::begin(plan.seed, &plan.options);
+        if !plan.options.starts_together {
+            for member in 0..plan.options.members {
+                sockets::refuse_until_up(peer_address(member).ip());
+            }
+        }
         event_log.prepare(plan);
 
         let (stops, stopped) = mpsc::unbounded_channel();

@@ -1,7 +1,6 @@
 //! Simulated TCP connections. They wrap those of madsim, and add buffers that fill up, short reads
 //! and writes, stalls, resets, half-closing, and connection attempts that get no response.
 
-use super::addresses::peer_address;
 use crate::owned::Undo;
 use detcd_net::{Accepted, Listen, Opened};
 use futures::FutureExt;
@@ -161,7 +160,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Sets up the sockets of the run on this thread.
 pub fn begin(seed: u64, options: &Options) {
-    let staggered = if options.starts_together { 0 } else { options.members };
     SOCKETS.set(Some(Sockets {
         wire: options.wire,
         carry_grpc: options.uses_tcp(),
@@ -170,12 +168,17 @@ pub fn begin(seed: u64, options: &Options) {
         connections: Vec::new(),
         redirects: BTreeMap::new(),
         failing_accepts: Vec::new(),
-        not_yet_up: (0..staggered).map(|member| peer_address(member).ip()).collect(),
+        not_yet_up: Vec::new(),
         blocked_dialers: Vec::new(),
         bytes_per_second: None,
         link_free_at: BTreeMap::new(),
         impaired: Vec::new(),
     }));
+}
+
+/// Refuses connections to a machine's peer ports until it first accepts one there.
+pub(crate) fn refuse_until_up(machine: IpAddr) {
+    with_sockets(|sockets| sockets.not_yet_up.push(machine));
 }
 
 /// Whether gRPC between members travels over these sockets.
