@@ -6,6 +6,7 @@
 use harness::simulator::simulator;
 use std::io::{self, Write};
 use std::path::Path;
+use std::process::Output;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
@@ -39,4 +40,53 @@ fn all_scenarios_pass() {
     // Show only the totals. Unlike `println!`, writing to `stdout` bypasses output capture.
     let totals = report.lines().find(|line| line.starts_with("test result: ")).unwrap();
     writeln!(io::stdout(), "scenarios:\n{totals}").unwrap();
+}
+
+/// Runs `from-recording` on the logs of a real etcd outage.
+fn from_etcd_logs(case: &str, options: &[&str]) -> Output {
+    let logs = format!("src/timeline/testdata/etcd/{case}");
+    simulator(root(), &["from-recording", &logs]).args(options).output().unwrap()
+}
+
+fn drafted_plan(case: &str, options: &[&str]) -> String {
+    let output = from_etcd_logs(case, options);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn plan_from_etcd_logs_uses_the_logged_timeouts() {
+    let plan = drafted_plan("majority-killed-3.5", &[]);
+
+    assert!(plan.starts_with("# What detcd would have done"), "{plan}");
+    assert_eq!(plan.matches("fault = \"kill\"").count(), 2, "{plan}");
+    assert!(plan.contains("[expect]") && !plan.contains("GUESS: election_ms"), "{plan}");
+    assert!(!from_etcd_logs("majority-killed-3.5", &["--set=election_ms=3000"]).status.success());
+}
+
+#[test]
+fn timeouts_that_etcd_did_not_log_are_set_or_marked_as_guesses() {
+    let plan = drafted_plan("partition-3.7", &["--set=election_ms=1500"]);
+
+    assert!(plan.contains("election_ms = 1500") && !plan.contains("GUESS: election_ms"), "{plan}");
+    assert!(plan.contains("# GUESS: heartbeat_ms is etcd's default of 100"), "{plan}");
+}
+
+#[test]
+fn fault_of_etcds_leader_is_replayed_on_the_leader() {
+    for case in ["isolated-leader-3.5", "paused-leader-3.5"] {
+        let plan = drafted_plan(case, &[]);
+
+        let first_action = plan.split("[[actions]]").nth(1).unwrap();
+        assert!(first_action.contains("\"transfer-leader\"\nto = \"m0\""), "{plan}");
+    }
+}
+
+#[test]
+fn replay_with_much_less_downtime_than_etcd_had_is_flagged() {
+    const WARNING: &str = "# WARNING: etcd was down for at least";
+
+    // Unlike etcd, detcd replaces a leader whose disk is slow.
+    assert!(drafted_plan("slow-disks-3.5", &[]).contains(WARNING));
+    assert!(!drafted_plan("paused-followers-3.7", &[]).contains(WARNING));
 }

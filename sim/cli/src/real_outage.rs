@@ -47,62 +47,17 @@ fn warn_of_skipped(skipped: Skipped) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::incident::Incident;
     use crate::recorded::is_recording;
-    use sim_plan::fault::{Fault, Target};
     use std::path::Path;
 
     fn logs(case: &str) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../src/timeline/testdata/etcd").join(case)
     }
 
-    /// Returns the plan file, its incident, and how many of the `--set` arguments are left over.
-    fn draft(case: &str, set: &[&str]) -> (String, Incident, usize) {
-        let mut changes: Vec<Change> = set.iter().map(|text| text.parse().unwrap()).collect();
-        let text = RealOutage::read(&[logs(case)], &mut changes).unwrap().plan_text().unwrap();
-        let incident = Incident::parse(Path::new(case), &text).unwrap();
-        (text, incident, changes.len())
-    }
-
     #[test]
-    fn logged_timeouts_are_used_and_a_set_timeout_remains_a_comparison() {
-        let (text, incident, left) = draft("majority-killed-3.5", &["election_ms=3000"]);
-
-        assert!(text.starts_with("# What detcd would have done"), "{text}");
-        assert_eq!((incident.plan.options.election_ms, left), (1_000, 1));
-        let actions = incident.plan.actions.iter();
-        assert_eq!(actions.filter(|one| matches!(one.fault, Fault::Kill { .. })).count(), 2);
-        assert!(incident.plan.expect.is_some() && !text.contains("GUESS: election_ms"), "{text}");
-    }
-
-    #[test]
-    fn missing_timeouts_come_from_set_or_are_marked_as_guesses() {
-        let (text, incident, left) = draft("partition-3.7", &["election_ms=1500"]);
-
-        assert_eq!((incident.plan.options.election_ms, left), (1_500, 0));
-        assert!(text.contains("# GUESS: heartbeat_ms is etcd's default of 100"), "{text}");
-        assert!(!text.contains("GUESS: election_ms"), "{text}");
-
+    fn impossible_timeout_is_rejected() {
         let mut too_short = vec!["election_ms=200".parse().unwrap()];
         assert!(RealOutage::read(&[logs("partition-3.7")], &mut too_short).is_err());
-    }
-
-    #[test]
-    fn replay_with_much_less_downtime_than_etcd_had_is_flagged() {
-        const WARNING: &str = "# WARNING: etcd was down for at least";
-        // detcd replaces a leader whose disk has stalled, and etcd does not.
-        assert!(draft("stalled-disks-3.7", &[]).0.contains(WARNING));
-        assert!(!draft("paused-followers-3.7", &[]).0.contains(WARNING));
-    }
-
-    #[test]
-    fn fault_of_the_leader_is_replayed_on_the_leader() {
-        for case in ["isolated-leader-3.5", "paused-leader-3.5"] {
-            let (text, incident, _) = draft(case, &[]);
-
-            let transfer = Fault::TransferLeader { to: Target::Member(0) };
-            assert_eq!(incident.plan.actions[0].fault, transfer, "{text}");
-        }
     }
 
     #[test]
