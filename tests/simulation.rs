@@ -86,7 +86,7 @@ fn fault_of_etcds_leader_is_replayed_on_the_leader() {
 fn replay_with_much_less_downtime_than_etcd_had_is_flagged() {
     const WARNING: &str = "# WARNING: etcd was down for at least";
 
-    // Unlike etcd, detcd replaces a leader whose disk is slow.
-    assert!(drafted_plan("slow-disks-3.5", &[]).contains(WARNING));
+    // These logs show the partition only some seconds after it began.
+    assert!(drafted_plan("partition-3.5", &[]).contains(WARNING));
     assert!(!drafted_plan("paused-followers-3.7", &[]).contains(WARNING));
 }
