@@ -26,7 +26,8 @@ pub(crate) const CI: &[Stage] = &[
     // The simulator's checks that rarely find a bug, and therefore are not part of `cargo test`.
     stage("simulation", 20, |sh| {
         cmd!(sh, "cargo sim known-outages").run()?;
-        cmd!(sh, "cargo sim diagnosis --first 0 --seeds 40").run()?;
+        // About 3 % of diagnoses are wrong, so a smaller sample often misses 95 % by chance.
+        cmd!(sh, "cargo sim diagnosis --first 0 --seeds 200").run()?;
         // Unlike the seeds in `cargo test`, these write many keys and large values.
         Ok(cmd!(sh, "cargo sim run --mode store --first 500 --seeds 500").run()?)
     }),
