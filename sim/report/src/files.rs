@@ -31,7 +31,7 @@ pub fn read_to_string(path: &Path) -> Result<String, FileError> {
     })
 }
 
-/// Like [`write`], for a path that the user chose. See [`OutputKind::check`].
+/// Like [`write()`], for a path that the user chose. See [`OutputKind::check`].
 pub fn write_output(kind: OutputKind, path: &Path, contents: &str) -> Result<(), FileError> {
     kind.check(path, &[]).map_err(|error| FileError::new(path, error))?;
     write(path, contents)
