@@ -103,8 +103,9 @@ pub(crate) const CI: &[Stage] = &[
     }),
 ];
 
-/// Selects the simulated build of the scenarios, which depend on all of the simulator.
-const SIMULATOR: [&str; 4] = [
+/// Selects the simulated build of the scenarios and the command, and thus all of the simulator.
+const SIMULATOR: [&str; 5] = [
+    "--package=detcd-sim",
     "--package=scenarios",
     "--tests",
     "--target-dir=target/sim",
