@@ -1,9 +1,9 @@
 //! Injects faults into a simulated cluster, and heals it.
 //!
-//! Each fault is implemented once, in the module for its [`FaultKind`]. Starting it yields an
-//! [`Effect`]. Most faults are reversible: they change something, and return the [`Undo`] that
-//! changes it back. A plan drops that after the fault's duration ([`schedule`]), and a script when
-//! it chooses ([`ongoing`]). The other faults are a sequence of steps.
+//! Each fault is implemented once, in the module for its `FaultKind`. Starting it yields an
+//! `Effect`. Most faults are reversible: they change something, and return the `Undo` that
+//! changes it back. A plan drops that after the fault's duration (`schedule`), and a script when
+//! it chooses (`ongoing`). The other faults are a sequence of steps.
 //!
 //! Either kind is dropped when its phase ends, so a fault must keep all its changes in `Undo`s. It
 //! must also record a cause, usually with `Cluster::tolerate`, or the checkers report the requests
