@@ -151,6 +151,9 @@ async fn execute(
 /// Stops the follower, and removes the last entries that it has acknowledged from its disk. Either
 /// zeroes the last segment after its first sector, or reverts the whole disk.
 fn lose_entries(cluster: &Cluster, follower: Member, copy: &DiskCopy) {
+    // An unsynced write could otherwise reach the disk later, and restore the zeroed sectors.
+    cluster.power_cut(follower);
+
     let disk = cluster.sim.disk(follower);
     if let Some(last) = segments(disk).pop()
         && last.used > 2 * SECTOR_BYTES
