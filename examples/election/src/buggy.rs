@@ -1,5 +1,5 @@
 //! A leader that works until etcd says that its lease has expired. If etcd says nothing, because of
-//! a partition or a pause, it keeps working beside its successor.
+//! a partition or a pause, it keeps working alongside its successor.
 
 use crate::{Error, RENEWAL_INTERVAL, TTL, WORK_INTERVAL};
 use etcd_client::Client;

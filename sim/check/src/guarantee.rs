@@ -132,7 +132,7 @@ pub enum Guarantee {
 
 impl Guarantee {
     /// Whether its checker is right whatever clients do, and without their history. Only these run
-    /// beside a user's application.
+    /// with a user's application.
     pub fn holds_for_any_client(self) -> bool {
         use Guarantee::*;
         self.is_about_logs()

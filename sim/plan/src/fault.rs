@@ -124,7 +124,7 @@ impl Damage {
 ///   its vote or the end of its log, it must halt, and is replaced after healing.
 /// - With membership changes, a quorum always keeps its disks, and nothing is corrupted.
 /// - `rollback` needs `checks = ["rollback"]`, and `greedy` needs a low memory limit.
-/// - Power failures lose only unsynced data, so they may hit all members at once.
+/// - Power failures lose only unsynced data, so they may hit all members together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "fault", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Fault {

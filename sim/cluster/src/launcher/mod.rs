@@ -2,7 +2,7 @@
 //!
 //! A [`Machine`] has an address, a disk and a clock, and runs one process at a time. That process
 //! is the production daemon, from argument parsing to its exit code. An [`Observer`] connects it to
-//! the checkers of whoever launched it.
+//! the launching run's checkers.
 
 mod host;
 pub mod logs;
@@ -156,7 +156,7 @@ impl Machine {
         });
     }
 
-    /// Ends the process at once, as SIGKILL does. The page cache survives.
+    /// Ends the process immediately, as SIGKILL does. The page cache survives.
     pub fn kill(&self) {
         self.end_process();
         self.disk.kill();
