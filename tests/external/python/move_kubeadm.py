@@ -3,7 +3,7 @@
 Using the page's commands, the test aborts a migration, migrates to detcd, and rolls back to etcd,
 while a client creates objects through each API server. After each phase, hashes must match, no
 acknowledged object may be lost, existing pods must still run, and a new pod must start. The test
-prints the downtimes quoted on the page.
+prints the downtime of each phase.
 
     python3 tests/external/python/move_kubeadm.py --detcd DIR --etcd DIR --kubernetes DIR \\
         --runtime DIR [--members 1]

@@ -3,7 +3,7 @@
 The store uses TLS and authentication. Using the page's commands, the test aborts a migration,
 migrates to detcd, and rolls back to etcd. It then repeats both directions slowly enough for the
 leader key to expire. Hashes must match, no acknowledged write may be lost, and PostgreSQL must
-accept every write without a restart or failover. The test prints the downtimes quoted on the page.
+accept every write without a restart or failover. The test prints the downtime of each phase.
 
     python3 tests/external/python/move_patroni.py --detcd DIR --etcd DIR --patroni DIR --postgres DIR \\
         --runtime DIR [--members 1]
