@@ -3,17 +3,18 @@
 //! | module | subject |
 //! |---|---|
 //! | `publish` | the figures of the README and of `docs/reference/performance.md` |
-//! | `large`, `churn`, `size`, `aging` | the large runs of `docs/reference/performance.md` |
+//! | `breadth` | the CPU cost of every feature through every interface, compared with etcd |
+//! | `large`, `churn`, `size` | millions of keys, a soak test, and restart time by size |
 //! | `cardinality` | the cost of events with many leases, watchers, users or connections |
 //! | `archive` | the cost of continuous backup and point-in-time recovery |
 //! | `client` | connections, keys, requests, and when to send them |
-//! | `members` | rolling restarts and member replacement |
+//! | `members` | starting, restarting and replacing members |
 //! | `report` | latencies, tables and charts |
 //!
 //! The benchmarks use `client`, `members` and `report`, and never each other.
 
-mod aging;
 mod archive;
+mod breadth;
 mod cardinality;
 mod churn;
 mod client;
@@ -51,14 +52,14 @@ struct Options {
 enum Benchmark {
     /// Compare detcd with etcd, and update the results in the README and the manual.
     Publish(publish::PublishOptions),
+    /// Compare CPU per operation and peak memory with etcd, for every feature and interface.
+    Breadth(breadth::BreadthOptions),
     /// Measure restart time and update latency during maintenance, with millions of keys.
     Large(large::LargeOptions),
     /// Run a soak test that checks for growth in memory, disk usage, open files and latency.
     Churn(churn::ChurnOptions),
     /// Measure one member's memory, disk usage and restart time after loading keys.
     Size(size::SizeOptions),
-    /// Measure compaction, backup, restart and join before and after millions of deleted keys.
-    Aging(aging::AgingOptions),
     /// Measure writes, failovers and other events with many leases, watchers, users or connections.
     Cardinality(cardinality::CardinalityOptions),
     /// Measure continuous backup overhead, archiver throughput and restore time.
@@ -69,10 +70,10 @@ impl Benchmark {
     async fn run(&self) -> Result<()> {
         match self {
             Benchmark::Publish(options) => publish::run(options).await,
+            Benchmark::Breadth(options) => breadth::run(options).await,
             Benchmark::Large(options) => large::run(options).await,
             Benchmark::Churn(options) => churn::run(options).await,
             Benchmark::Size(options) => size::run(options).await,
-            Benchmark::Aging(options) => aging::run(options).await,
             Benchmark::Cardinality(options) => cardinality::run(options).await,
             Benchmark::Archive(options) => archive::run(options).await,
         }

@@ -1,13 +1,15 @@
-//! Runs and times a rolling restart and a member replacement.
+//! Starts members, and runs and times a rolling restart and a member replacement.
 
 use crate::client::objects::with_timeout;
 use crate::client::{connect, kv, requests};
-use crate::report::median;
+use crate::report::{cpu_clock, median};
 use anyhow::{Context, Result, ensure};
 use detcd_proto::etcdserverpb as pb;
-use harness::{Cluster, Wait, retry_async, usage};
+use harness::{Cluster, Wait, free_ports, retry_async, usage};
 use pb::cluster_client::ClusterClient;
 use std::convert::Infallible;
+use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 use tonic::transport::Channel;
 
@@ -58,7 +60,7 @@ impl Members {
 
             let pid = [self.cluster.pids()[position]];
             seconds.push(begin.elapsed().as_secs_f64());
-            cpu_seconds.push(usage::cpu_seconds(&pid));
+            cpu_seconds.push(cpu_clock::seconds(&pid));
             peak_mib.push(usage::peak_rss_mib(&pid));
         }
         Ok([seconds, cpu_seconds, peak_mib].map(median))
@@ -95,7 +97,7 @@ impl Members {
         };
 
         let pid = [self.cluster.pids()[self.current.len() - 1]];
-        Ok([begin.elapsed().as_secs_f64(), usage::cpu_seconds(&pid)])
+        Ok([begin.elapsed().as_secs_f64(), cpu_clock::seconds(&pid)])
     }
 
     /// Waits until a member serves a linearizable read, and checks that it has the expected keys.
@@ -110,6 +112,33 @@ impl Members {
         ensure!(count == keys.count, "m{index} has {count} keys instead of {}", keys.count);
         header.context("a response has no header")
     }
+}
+
+/// Starts members that `Certificates::prepare` has configured, each with a separate port for HTTP.
+/// Without that port, etcd passes gRPC through Go's HTTP server, which is slower.
+pub(crate) fn start_with_tls(mut cluster: Cluster) -> Result<Cluster> {
+    let count = cluster.members.len();
+    for (index, port) in free_ports(count)?.into_iter().enumerate() {
+        let http_port = format!("--listen-client-http-urls=https://127.0.0.1:{port}");
+        cluster.spawn_with(index, &[&http_port])?;
+    }
+
+    for index in 0..count {
+        cluster.wait_ready(index, TIMEOUT)?;
+    }
+    Ok(cluster)
+}
+
+/// The name and the version, such as `etcd 3.7.5`. The version of detcd includes its commit.
+pub(crate) fn version(binary: &Path, name: &str) -> Result<String> {
+    let output = Command::new(binary).arg("--version").output();
+    let output = output.with_context(|| format!("cannot run {}", binary.display()))?;
+
+    let text = String::from_utf8_lossy(&output.stdout);
+    let line = text.lines().find_map(|line| line.strip_prefix(name));
+    let version = line.and_then(|line| line.split_whitespace().last());
+    let version = version.with_context(|| format!("{} is not {name}", binary.display()))?;
+    Ok(format!("{name} {version}"))
 }
 
 /// Writes slowly, because an etcd 3.7 member that joins an idle cluster may never become ready.

@@ -1,5 +1,4 @@
-//! `load size` measures memory, disk usage and restart time by key count, for
-//! `docs/reference/performance.md`.
+//! `load size` measures memory, disk usage and restart time by key count.
 
 use crate::DETCD;
 use crate::client::{LARGE_QUOTA, connect, key, kv, requests, shuffle};

@@ -3,6 +3,10 @@
 //! A member cannot answer during a step, so each member is probed with serializable reads. The CPU
 //! time that its busiest thread uses while one probe is outstanding estimates the longest step.
 //! Unlike latency, this excludes the time spent waiting for a core or the disk.
+//!
+//! The estimate can span consecutive steps, misses steps shorter than the pause between probes, and
+//! excludes startup. etcd can serve reads while another thread is busy, so its figure covers only
+//! the work that delays them.
 
 use super::store::{MEMBERS, Pids, Session, Store};
 use crate::client::{connect, kv};

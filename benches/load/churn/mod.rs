@@ -68,7 +68,7 @@ pub(crate) async fn run(options: &ChurnOptions) -> Result<()> {
     let samples = Samples::read(&options.samples)?;
     let verdict = samples.check_growth();
     if let Some(path) = &options.chart {
-        fs::write(path, samples.chart()).with_context(|| path.display().to_string())?;
+        fs::write(path, samples.chart()?).with_context(|| path.display().to_string())?;
     }
 
     restart_and_replace(Members::new(cluster), &clients, options.rate).await?;

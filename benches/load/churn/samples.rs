@@ -47,7 +47,7 @@ impl Samples {
     }
 
     /// Draws memory, disk, open files and latency over time, as SVG.
-    pub(super) fn chart(&self) -> String {
+    pub(super) fn chart(&self) -> Result<String> {
         let latency = Panel {
             title: "p99 latency, ms".to_string(),
             x_label: "minutes".to_string(),

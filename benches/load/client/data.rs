@@ -5,11 +5,32 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 const NOISE_BYTES: usize = 32 << 20;
+const TEXT_BYTES: usize = 16 << 20;
+const FIELDS: &str = "apiVersion kind name namespace labels annotations ownerReferences image \
+    imagePullPolicy command ports protocol resources limits requests volumeMounts mountPath \
+    restartPolicy serviceAccountName nodeName tolerations priority phase conditions hostIP";
 
 /// The random bytes from which values are taken.
 static NOISE: LazyLock<Bytes> = LazyLock::new(|| {
     (0..NOISE_BYTES as u64 / 8).flat_map(|number| mix(number).to_le_bytes()).collect()
 });
+
+/// The text from which values are taken: field names that repeat and identifiers that do not.
+static TEXT: LazyLock<Bytes> = LazyLock::new(|| {
+    let fields: Vec<&str> = FIELDS.split(' ').collect();
+    let mut text = String::new();
+    let mut random = 0;
+    while text.len() < TEXT_BYTES {
+        random = mix(random);
+        let first = random as usize % fields.len();
+        for field in fields.iter().cycle().skip(first).take(3) {
+            text += &format!("\"{field}\":\"default\",");
+        }
+        text += &format!("\"uid\":\"{:012x}\",", random >> 16);
+    }
+    text.into()
+});
+
 static TAKEN_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// The key with this number. Keys sort as their numbers do.
@@ -23,6 +44,12 @@ pub(crate) fn value(size_bytes: usize) -> Bytes {
     assert!(size_bytes < NOISE_BYTES, "values must be smaller than 32 MiB");
     let offset = TAKEN_BYTES.fetch_add(size_bytes, Ordering::Relaxed) % (NOISE_BYTES - size_bytes);
     NOISE.slice(offset..offset + size_bytes)
+}
+
+/// Returns text that resembles JSON and is compressible. The same `seed` gives the same text.
+pub(crate) fn text(seed: u64, size_bytes: usize) -> Bytes {
+    let offset = mix(seed) as usize % (TEXT_BYTES - size_bytes);
+    TEXT.slice(offset..offset + size_bytes)
 }
 
 /// Turns a counter into a random number (SplitMix64), so that clients share no generator.

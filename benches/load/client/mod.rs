@@ -1,5 +1,6 @@
 //! Client code shared by all benchmarks: connections, keys, requests and scheduling.
 
+pub(crate) mod auth;
 mod connections;
 mod data;
 pub(crate) mod objects;
@@ -10,7 +11,7 @@ mod timestamps;
 pub(crate) use connections::{
     connect, connect_all, connect_leader_first, find_leader, kv, make_certificates,
 };
-pub(crate) use data::{key, mix, shuffle, value};
+pub(crate) use data::{key, mix, shuffle, text, value};
 pub(crate) use timestamps::Timestamps;
 
 /// A server flag that sets a quota no benchmark reaches.

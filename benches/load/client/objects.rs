@@ -1,4 +1,4 @@
-//! Keys and requests shaped like those of Kubernetes, for the long runs `large` and `churn`.
+//! Keys and requests shaped like those of Kubernetes, for `large`, `churn` and `breadth`.
 
 use super::connections::{connect, kv};
 use super::data::{mix, value};
@@ -19,7 +19,7 @@ pub(crate) const PREFIX_END: Bytes = Bytes::from_static(b"/registry0");
 /// The default page size of Kubernetes' clients.
 pub(crate) const PAGE_KEYS: i64 = 500;
 
-const NAMESPACES: u64 = 1000;
+pub(crate) const NAMESPACES: u64 = 1000;
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Keeps preload transactions within the server's default limits.
 const FILL_PUTS_MAX: usize = 128;

@@ -26,13 +26,17 @@ pub(crate) fn put(key: Bytes, value: Bytes) -> pb::PutRequest {
 
 /// A transaction that gives each of the keys a random value.
 pub(crate) fn put_all(keys: impl Iterator<Item = Bytes>, value_bytes: usize) -> pb::TxnRequest {
-    let puts = keys.map(|key| Request::RequestPut(put(key, value(value_bytes))));
-    pb::TxnRequest { success: puts.map(operation).collect(), ..Default::default() }
+    txn(keys.map(|key| Request::RequestPut(put(key, value(value_bytes)))))
+}
+
+/// A transaction without comparisons.
+pub(crate) fn txn(requests: impl Iterator<Item = Request>) -> pb::TxnRequest {
+    pb::TxnRequest { success: requests.map(operation).collect(), ..Default::default() }
 }
 
 /// The Kubernetes compare-and-swap: puts the key if it is still at `revision`, and otherwise reads
 /// it.
-pub(super) fn compare_and_put(put: pb::PutRequest, revision: i64) -> pb::TxnRequest {
+pub(crate) fn compare_and_put(put: pb::PutRequest, revision: i64) -> pb::TxnRequest {
     let compare = pb::Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),

@@ -11,20 +11,19 @@ pub(crate) use options::PublishOptions;
 
 use crate::DETCD;
 use crate::client::make_certificates;
+use crate::members::{start_with_tls, version};
 use anyhow::{Context, Result};
 use clap::ValueEnum;
+use harness::Cluster;
 use harness::certificates::Certificates;
-use harness::{Cluster, free_ports};
 use options::Part;
 use pages::tables;
 use parts::{backup, calls, curve, failover, kubernetes};
 use results::{Recorder, Results, Server};
 use std::path::Path;
-use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 const MEMBERS: usize = 3;
-const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the benchmark or loads saved results, then regenerates the pages.
 ///
@@ -38,8 +37,7 @@ pub(crate) async fn run(options: &PublishOptions) -> Result<()> {
     println!("\n{}", tables::all(&results));
 
     if options.parts.is_empty() {
-        let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        pages::write(&repository, &results)?;
+        pages::write(&results)?;
         println!("written: README.md, docs/reference/performance.md and their charts");
     }
     Ok(())
@@ -106,7 +104,7 @@ async fn measure_part(
 ) -> Result<()> {
     let part = recorder.part;
     let start = || match part {
-        Part::Tls => start_with_tls(binary, certificates),
+        Part::Tls => start_with_tls(certificates.prepare(binary, MEMBERS, true)?),
         Part::SlowFsync => Ok(slow_fsync::start(binary, MEMBERS)?),
         Part::Backup => Ok(Cluster::start(binary, 1, &[])?),
         _ => Ok(Cluster::start(binary, MEMBERS, &[])?),
@@ -127,31 +125,4 @@ async fn measure_part(
         Part::Backup => backup::measure(&start()?, recorder).await,
         Part::Failover => failover::measure(&mut start()?, recorder).await,
     }
-}
-
-/// Starts members with mutual TLS, and with a separate port for HTTP. Without that port, etcd
-/// passes gRPC through Go's HTTP server, which is slower.
-fn start_with_tls(binary: &Path, certificates: &Certificates) -> Result<Cluster> {
-    let mut cluster = certificates.prepare(binary, MEMBERS, true)?;
-    for (index, port) in free_ports(MEMBERS)?.into_iter().enumerate() {
-        let http_port = format!("--listen-client-http-urls=https://127.0.0.1:{port}");
-        cluster.spawn_with(index, &[&http_port])?;
-    }
-
-    for index in 0..MEMBERS {
-        cluster.wait_ready(index, START_TIMEOUT)?;
-    }
-    Ok(cluster)
-}
-
-/// The name and the version, such as `etcd 3.7.5`. The version of detcd includes its commit.
-fn version(binary: &Path, name: &str) -> Result<String> {
-    let output = Command::new(binary).arg("--version").output();
-    let output = output.with_context(|| format!("cannot run {}", binary.display()))?;
-
-    let text = String::from_utf8_lossy(&output.stdout);
-    let line = text.lines().find_map(|line| line.strip_prefix(name));
-    let version = line.and_then(|line| line.split_whitespace().last());
-    let version = version.with_context(|| format!("{} is not {name}", binary.display()))?;
-    Ok(format!("{name} {version}"))
 }

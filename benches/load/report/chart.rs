@@ -1,18 +1,27 @@
-//! Line charts in SVG: a grid of panels, two in a row. All sizes are pixels.
+//! Line and bar charts in SVG. All sizes are pixels.
 
-const COLUMNS: usize = 2;
-const PANEL_WIDTH: usize = 420;
-const PANEL_HEIGHT: usize = 290;
-const TITLE_HEIGHT: usize = 40;
-/// The edges of the plot within its panel.
-const LEFT: f64 = 64.0;
-const RIGHT: f64 = 392.0;
-const TOP: f64 = 56.0;
-const BOTTOM: f64 = 240.0;
-/// Line colors, in order of use within a panel.
-pub(crate) const COLORS: [&str; 5] = ["#6e7781", "#1f6feb", "#bf5b04", "#1a7f37", "#8250df"];
+use super::figures::figure;
+use anyhow::Result;
+use plotters::coord::Shift;
+use plotters::coord::ranged1d::{AsRangedCoord, ValueFormatter};
+use plotters::coord::types::RangedCoordf64;
+use plotters::prelude::*;
+use plotters::style::text_anchor::{HPos, Pos, VPos};
+
+const WIDTH: u32 = 840;
+const TITLE_HEIGHT: u32 = 40;
+const PANEL_HEIGHT: u32 = 300;
+const PANEL_COLUMNS: usize = 2;
+const BAR_GROUP_HEIGHT: u32 = 50;
+const FONT: &str = "sans-serif";
+const GRID: RGBColor = RGBColor(0xd8, 0xde, 0xe4);
+/// Series colors, in order of use.
+const COLORS: [RGBColor; 3] =
+    [RGBColor(0x6e, 0x77, 0x81), RGBColor(0x1f, 0x6f, 0xeb), RGBColor(0xbf, 0x5b, 0x04)];
 /// Lines with more points are drawn without markers, which would obscure them.
-const DOTS_MAX: usize = 30;
+const MARKERS_MAX: usize = 30;
+
+type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
 /// One series. Points that the axes cannot show, such as NaN, are left out.
 pub(crate) struct Line {
@@ -31,67 +40,129 @@ pub(crate) struct Panel {
     pub(crate) lines: Vec<Line>,
 }
 
-/// Draws the panels, and returns the text of an SVG file.
-pub(crate) fn lines(title: &str, panels: &[Panel]) -> String {
-    let mut body = String::new();
-    for (index, panel) in panels.iter().enumerate() {
-        let x = index % COLUMNS * PANEL_WIDTH;
-        let y = index / COLUMNS * PANEL_HEIGHT + TITLE_HEIGHT;
-        body += &format!("<g transform='translate({x} {y})'>\n{}</g>\n", panel.draw());
-    }
+/// One series of a bar chart, with a value for each group.
+pub(crate) struct Bars {
+    pub(crate) label: String,
+    pub(crate) values: Vec<f64>,
+}
 
-    let height = TITLE_HEIGHT + panels.len().div_ceil(COLUMNS) * PANEL_HEIGHT;
-    document(title, height, &body)
+/// Draws a grid of panels, and returns the text of an SVG file.
+pub(crate) fn lines(title: &str, panels: &[Panel]) -> Result<String> {
+    let rows = panels.len().div_ceil(PANEL_COLUMNS);
+    document(title, rows as u32 * PANEL_HEIGHT, |area| {
+        let areas = area.split_evenly((rows, PANEL_COLUMNS));
+        panels.iter().zip(&areas).try_for_each(|(panel, area)| panel.draw(area))
+    })
+}
+
+/// Draws labeled groups of horizontal bars on one scale, and returns the text of an SVG file.
+pub(crate) fn bars(title: &str, groups: &[&str], series: &[Bars]) -> Result<String> {
+    let highest = series.iter().flat_map(|bars| bars.values.iter().copied()).fold(0.0, f64::max);
+    let thickness = 0.8 / series.len() as f64;
+    let style = TextStyle::from((FONT, 16)).pos(Pos::new(HPos::Left, VPos::Center));
+
+    document(title, groups.len() as u32 * BAR_GROUP_HEIGHT, |area| {
+        // The group labels are left of zero, and the first group is at the top.
+        let left = -0.55 * highest;
+        let mut chart = ChartBuilder::on(area)
+            .margin(12)
+            .build_cartesian_2d(left..1.15 * highest, groups.len() as f64..0.0)?;
+        for (index, group) in groups.iter().enumerate() {
+            chart.draw_series([Text::new(
+                group.to_string(),
+                (left, index as f64 + 0.4),
+                &style,
+            )])?;
+        }
+
+        for (side, (bars, color)) in series.iter().zip(COLORS).enumerate() {
+            let top = |index: usize| index as f64 + side as f64 * thickness;
+            let values = bars.values.iter().enumerate();
+            let rectangles = values.clone().map(|(index, value)| {
+                Rectangle::new(
+                    [(0.0, top(index)), (*value, top(index) + thickness)],
+                    color.filled(),
+                )
+            });
+            chart.draw_series(rectangles)?.label(&bars.label).legend(move |at| swatch(at, color));
+
+            chart.draw_series(values.map(|(index, value)| {
+                let position = (value + 0.01 * highest, top(index) + thickness / 2.0);
+                Text::new(figure(*value), position, &style)
+            }))?;
+        }
+
+        let mut legend = chart.configure_series_labels();
+        Ok(legend.position(SeriesLabelPosition::MiddleRight).label_font((FONT, 16)).draw()?)
+    })
 }
 
 /// An SVG file with a title. Its white background keeps it readable on a dark page.
-pub(crate) fn document(title: &str, height: usize, body: &str) -> String {
-    let width = COLUMNS * PANEL_WIDTH;
-    format!(
-        "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}'\n \
-         viewBox='0 0 {width} {height}' fill='#1f2328' font-family='sans-serif' font-size='13'>\n\
-         <rect width='{width}' height='{height}' rx='6' fill='white'/>\n\
-         <text x='16' y='28' font-size='15' font-weight='bold'>{}</text>\n{body}</svg>\n",
-        escape(title)
-    )
+fn document(title: &str, height: u32, draw: impl FnOnce(&Area) -> Result<()>) -> Result<String> {
+    let mut svg = String::new();
+    {
+        let root = SVGBackend::with_string(&mut svg, (WIDTH, TITLE_HEIGHT + height));
+        let root = root.into_drawing_area();
+        root.fill(&WHITE)?;
+        draw(&root.margin(10, 0, 0, 0).titled(title, (FONT, 19, FontStyle::Bold))?)?;
+        root.present()?;
+    }
+    Ok(svg)
 }
 
-/// A text whose `anchor` (`start`, `middle` or `end`) lies at the point.
-pub(crate) fn text(x: f64, y: f64, anchor: &str, content: &str) -> String {
-    format!("<text x='{x:.1}' y='{y:.1}' text-anchor='{anchor}'>{}</text>\n", escape(content))
-}
-
-fn escape(content: &str) -> String {
-    content.replace('&', "&amp;").replace('<', "&lt;")
+/// The colored mark in front of a legend entry.
+fn swatch((x, y): (i32, i32), color: RGBColor) -> Rectangle<(i32, i32)> {
+    Rectangle::new([(x, y - 3), (x + 18, y + 3)], color.filled())
 }
 
 impl Panel {
-    fn draw(&self) -> String {
+    fn draw(&self, area: &Area) -> Result<()> {
         let points = self.lines.iter().flat_map(|line| self.visible_points(line));
         let (xs, ys): (Vec<f64>, Vec<f64>) = points.unzip();
-        let x_axis = Axis::linear(&xs);
-        let y_axis = if self.is_logarithmic { Axis::logarithmic(&ys) } else { Axis::linear(&ys) };
+        let x_max = xs.into_iter().fold(1.0, f64::max);
+        let y_min = ys.iter().copied().reduce(f64::min).unwrap_or(1.0);
+        let y_max = ys.into_iter().fold(1.0, f64::max);
 
-        let mut svg = text(LEFT, 20.0, "start", &self.title);
-        svg += &text(LEFT.midpoint(RIGHT), BOTTOM + 38.0, "middle", &self.x_label);
-        svg += &self.legend();
-        svg += &grid(&x_axis, &y_axis);
-
-        for (line, colour) in self.lines.iter().zip(COLORS.iter().cycle()) {
-            let mut path = String::new();
-            for (x, y) in self.visible_points(line) {
-                let x = x_axis.pixel(x, LEFT, RIGHT);
-                let y = y_axis.pixel(y, BOTTOM, TOP);
-                path += &format!("{x:.1},{y:.1} ");
-                if line.points.len() <= DOTS_MAX {
-                    svg += &format!("<circle cx='{x:.1}' cy='{y:.1}' r='3' fill='{colour}'/>\n");
-                }
-            }
-            svg += &format!(
-                "<polyline points='{path}' fill='none' stroke='{colour}' stroke-width='2'/>\n"
-            );
+        // The space above the highest point is for the legend.
+        if self.is_logarithmic {
+            self.draw_on_axes(area, x_max, (y_min / 2.0..y_max * 8.0).log_scale())
+        } else {
+            self.draw_on_axes(area, x_max, 0.0..y_max * 1.5)
         }
-        svg
+    }
+
+    fn draw_on_axes<Y>(&self, area: &Area, x_max: f64, y_range: Y) -> Result<()>
+    where
+        Y: AsRangedCoord<Value = f64, CoordDescType: ValueFormatter<f64>>,
+    {
+        let mut chart = ChartBuilder::on(area)
+            .caption(&self.title, (FONT, 16))
+            .margin(12)
+            .margin_right(24)
+            .x_label_area_size(42)
+            .y_label_area_size(46)
+            .build_cartesian_2d(RangedCoordf64::from(0.0..x_max), y_range)?;
+        chart
+            .configure_mesh()
+            .x_desc(&self.x_label)
+            .x_labels(7)
+            .y_labels(7)
+            .x_label_formatter(&|tick| tick_label(*tick))
+            .y_label_formatter(&|tick| tick_label(*tick))
+            .label_style((FONT, 16))
+            .max_light_lines(0)
+            .bold_line_style(GRID)
+            .draw()?;
+
+        for (line, color) in self.lines.iter().zip(COLORS.into_iter().cycle()) {
+            let marker = if line.points.len() <= MARKERS_MAX { 3 } else { 0 };
+            let series = LineSeries::new(self.visible_points(line), color.filled().stroke_width(2));
+            let drawn = chart.draw_series(series.point_size(marker))?;
+            drawn.label(&line.label).legend(move |at| swatch(at, color));
+        }
+
+        let mut legend = chart.configure_series_labels();
+        Ok(legend.position(SeriesLabelPosition::UpperLeft).label_font((FONT, 15)).draw()?)
     }
 
     fn visible_points(&self, line: &Line) -> Vec<(f64, f64)> {
@@ -102,34 +173,6 @@ impl Panel {
         }
         points
     }
-
-    fn legend(&self) -> String {
-        let mut svg = String::new();
-        let mut x = LEFT;
-        for (line, colour) in self.lines.iter().zip(COLORS.iter().cycle()) {
-            svg += &format!("<rect x='{x}' y='35' width='14' height='4' fill='{colour}'/>\n");
-            svg += &text(x + 18.0, 41.0, "start", &line.label);
-            // The viewer chooses the font, so the width of a letter is an estimate.
-            x += 32.0 + 7.5 * line.label.len() as f64;
-        }
-        svg
-    }
-}
-
-/// A line and a number for each tick.
-fn grid(x_axis: &Axis, y_axis: &Axis) -> String {
-    let mut svg = String::new();
-    for &tick in &x_axis.ticks {
-        let x = x_axis.pixel(tick, LEFT, RIGHT);
-        svg += &format!("<path d='M{x:.1} {TOP}V{BOTTOM}' stroke='#d8dee4'/>\n");
-        svg += &text(x, BOTTOM + 18.0, "middle", &tick_label(tick));
-    }
-    for &tick in &y_axis.ticks {
-        let y = y_axis.pixel(tick, BOTTOM, TOP);
-        svg += &format!("<path d='M{LEFT} {y:.1}H{RIGHT}' stroke='#d8dee4'/>\n");
-        svg += &text(LEFT - 6.0, y + 4.0, "end", &tick_label(tick));
-    }
-    svg
 }
 
 /// Formats a tick without floating-point noise, so that 3 * 0.1 prints as 0.3.
@@ -137,45 +180,22 @@ fn tick_label(tick: f64) -> String {
     ((tick * 1e6).round() / 1e6).to_string()
 }
 
-/// An axis from its first tick to its last. It has at least two.
-struct Axis {
-    ticks: Vec<f64>,
-    is_logarithmic: bool,
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-impl Axis {
-    /// Covers the values in at most six steps of 1, 2 or 5 times a power of ten.
-    fn linear(values: &[f64]) -> Axis {
-        let highest = values.iter().copied().fold(0.0, f64::max);
-        let highest = if highest > 0.0 { highest } else { 1.0 };
+    #[test]
+    fn points_that_a_logarithmic_axis_cannot_show_are_left_out() {
+        let points = vec![(1.0, 2.0), (2.0, 0.0), (3.0, f64::NAN), (4.0, 50.0)];
+        let panel = Panel {
+            title: "p99 <ms>".into(),
+            x_label: "minutes".into(),
+            is_logarithmic: true,
+            lines: vec![Line { label: "writes".into(), points }],
+        };
 
-        let step_min = highest / 6.0;
-        let power = 10_f64.powf(step_min.log10().floor());
-        let steps = [power, 2.0 * power, 5.0 * power];
-        let step = steps.into_iter().find(|step| *step >= step_min).unwrap_or(10.0 * power);
-
-        let count = (highest / step).ceil() as u32;
-        let ticks = (0..=count).map(|index| f64::from(index) * step).collect();
-        Axis { ticks, is_logarithmic: false }
-    }
-
-    /// Covers the values, which are positive, with powers of ten.
-    fn logarithmic(values: &[f64]) -> Axis {
-        let lowest = values.iter().copied().reduce(f64::min).unwrap_or(1.0);
-        let highest = values.iter().copied().fold(lowest, f64::max);
-
-        let first = lowest.log10().floor() as i32;
-        let last = (highest.log10().ceil() as i32).max(first + 1);
-        let ticks = (first..=last).map(|exponent| 10_f64.powi(exponent)).collect();
-        Axis { ticks, is_logarithmic: true }
-    }
-
-    /// Maps a value to a pixel coordinate between `start` and `end`.
-    fn pixel(&self, value: f64, start: f64, end: f64) -> f64 {
-        let first = self.ticks[0];
-        let last = self.ticks[self.ticks.len() - 1];
-        let share =
-            if self.is_logarithmic { (value / first).log(last / first) } else { value / last };
-        start + share * (end - start)
+        let svg = lines("Latency", &[panel]).unwrap();
+        assert_eq!(svg.matches("<circle").count(), 2);
+        assert!(svg.contains("p99 &lt;ms&gt;"), "{svg}");
     }
 }

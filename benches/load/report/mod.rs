@@ -2,7 +2,9 @@
 
 pub(crate) mod chart;
 mod cpu;
+pub(crate) mod cpu_clock;
 mod figures;
+pub(crate) mod page;
 mod sample;
 
 pub(crate) use cpu::{Cores, CpuTimes};

@@ -8,17 +8,13 @@ pub(super) mod tables;
 use crate::publish::options::Part;
 use crate::publish::parts::{calls, curve, kubernetes};
 use crate::publish::results::{Metric, Results, SERVERS, Server};
-use anyhow::{Context, Result, ensure};
+use crate::report::page;
+use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use std::fs;
-use std::path::Path;
 
-/// The generated part of a page lies between these lines.
-const BEGIN: &str = "<!-- `load publish` writes from here -->\n";
-const END: &str = "<!-- to here -->\n";
-
-/// Regenerates the pages under `root`. Fails if the results lack a server or a part.
-pub(super) fn write(root: &Path, results: &Results) -> Result<()> {
+/// Regenerates the pages. Fails if the results lack a server or a part.
+pub(super) fn write(results: &Results) -> Result<()> {
     ensure!(results.names.len() == SERVERS.len(), "the pages need results of both servers");
     for &part in Part::value_variants() {
         ensure!(!results.rows(part, Metric::Time).is_empty(), "the results lack {part:?}");
@@ -30,13 +26,13 @@ pub(super) fn write(root: &Path, results: &Results) -> Result<()> {
         "{setting}{}\n![Throughput of etcd and detcd by workload](../images/benchmark.svg)\n\n\
          ![Put latency by offered rate](../images/latency.svg)\n\n{}",
         durations(results),
-        tables::all(results)
+        tables::headlines(results)
     );
 
-    replace(&root.join("README.md"), &readme)?;
-    replace(&root.join("docs/reference/performance.md"), &performance)?;
-    fs::write(root.join("docs/images/benchmark.svg"), charts::rates(results))?;
-    fs::write(root.join("docs/images/latency.svg"), charts::latencies(results))?;
+    page::replace("README.md", "publish", &readme)?;
+    page::replace(page::PERFORMANCE, "publish", &performance)?;
+    fs::write(page::path("docs/images/benchmark.svg"), charts::rates(results)?)?;
+    fs::write(page::path("docs/images/latency.svg"), charts::latencies(results)?)?;
     Ok(())
 }
 
@@ -60,20 +56,8 @@ fn durations(results: &Results) -> String {
     let calls = calls::DURATION.as_secs_f64() * results.time_scale;
     let curve = curve::DURATION.as_secs_f64() * results.time_scale;
     let kubernetes = kubernetes::DURATION.as_secs_f64() * results.time_scale;
-    let idle = kubernetes::IDLE_DURATION.as_secs_f64() * results.time_scale;
     format!(
-        "A round measures each workload for {calls} s, each offered rate for {curve} s, the \
-         Kubernetes workload for {kubernetes} s,\nand idle CPU usage for {idle} s.\n"
+        "A round measures each workload for {calls} s, each offered rate for {curve} s, and \
+         the Kubernetes workload for {kubernetes} s.\n"
     )
-}
-
-/// Replaces the generated part of a page.
-fn replace(page: &Path, text: &str) -> Result<()> {
-    let name = page.display();
-    let old = fs::read_to_string(page).with_context(|| format!("cannot read {name}"))?;
-    let (head, rest) = old.split_once(BEGIN).with_context(|| format!("{name} lacks {BEGIN}"))?;
-    let (_, tail) = rest.split_once(END).with_context(|| format!("{name} lacks {END}"))?;
-
-    let new = format!("{head}{BEGIN}\n{text}\n{END}{tail}");
-    fs::write(page, new).with_context(|| format!("cannot write {name}"))
 }

@@ -9,13 +9,27 @@ use crate::publish::results::Metric::{
 use crate::publish::results::{Results, Server};
 
 const CALLS: &[Metric] = &[Rate, P50, P99, CpuPerCall, GeneratorCores];
-/// The title, part and columns of each table. Its rows are those that have the first column.
-const TABLES: [(&str, Part, &[Metric]); 12] = [
+
+/// A table's title, part and columns. Its rows are those that have the first column.
+type Table = (&'static str, Part, &'static [Metric]);
+
+/// The tables of the manual.
+const HEADLINES: [Table; 7] = [
     ("Without TLS", Part::Plain, CALLS),
     ("With mutual TLS", Part::Tls, CALLS),
     ("With 2 ms fsyncs", Part::SlowFsync, CALLS),
-    ("After 500,000 deleted keys", Part::Aged, CALLS),
     ("Memory for the same number of requests", Part::Memory, &[AnonymousMemory, PeakRss]),
+    ("Kubernetes workload latency", Part::Kubernetes, &[P50, P99]),
+    (
+        "Kubernetes workload resource usage",
+        Part::Kubernetes,
+        &[ServerCores, AnonymousMemory, PeakRss, GeneratorCores],
+    ),
+    ("Failover time", Part::Failover, &[Time]),
+];
+/// The tables that are only printed. The manual still lists their losses.
+const DETAILS: [Table; 5] = [
+    ("After 500,000 deleted keys", Part::Aged, CALLS),
     (
         "Put latency and its lower bound",
         Part::Plain,
@@ -26,23 +40,35 @@ const TABLES: [(&str, Part, &[Metric]); 12] = [
         Part::Curve,
         &[P50, P99, CpuPerCall, GeneratorCores],
     ),
-    ("Kubernetes workload latency", Part::Kubernetes, &[P50, P99]),
-    (
-        "Kubernetes workload resource usage",
-        Part::Kubernetes,
-        &[ServerCores, AnonymousMemory, PeakRss, GeneratorCores],
-    ),
     ("Backup", Part::Backup, &[Time, Size, BareTcp, GeneratorCores]),
     ("Idle CPU usage", Part::Kubernetes, &[IdleCpu]),
-    ("Failover time", Part::Failover, &[Time]),
 ];
 
 /// Renders the list of results in which detcd is worse than etcd, and a table for each benchmark
 /// part that was run.
 pub(crate) fn all(results: &Results) -> String {
+    headlines(results) + &render(results, &DETAILS).0
+}
+
+/// Like [`all`], with only the tables of the manual.
+pub(super) fn headlines(results: &Results) -> String {
+    let (tables, mut losses) = render(results, &HEADLINES);
+    losses += &render(results, &DETAILS).1;
+
+    if !results.names.contains_key(&Server::Etcd) {
+        return tables;
+    }
+    if losses.is_empty() {
+        losses += "Nowhere in this run.\n";
+    }
+    format!("### Where detcd is worse\n\n{losses}{tables}")
+}
+
+/// Returns the tables that have results, and the list of their cells in which detcd is worse.
+fn render(results: &Results, wanted: &[Table]) -> (String, String) {
     let mut tables = String::new();
     let mut losses = String::new();
-    for (title, part, columns) in TABLES {
+    for &(title, part, columns) in wanted {
         let rows = results.rows(part, columns[0]);
         if rows.is_empty() {
             continue;
@@ -64,14 +90,7 @@ pub(crate) fn all(results: &Results) -> String {
             tables += "\n";
         }
     }
-
-    if !results.names.contains_key(&Server::Etcd) {
-        return tables;
-    }
-    if losses.is_empty() {
-        losses += "Nowhere in this run.\n";
-    }
-    format!("### Where detcd is worse\n\n{losses}{tables}")
+    (tables, losses)
 }
 
 /// The few figures that the README shows.

@@ -1,4 +1,7 @@
 //! Measures the backup download time from one member, for a local and a remote client.
+//!
+//! etcd's snapshot is larger for the same keys, so compare sizes as well as times. Both servers
+//! compute its SHA-256 hash, which is a large part of the work on a CPU without SHA instructions.
 
 use super::meter;
 use crate::client::{connect, requests};

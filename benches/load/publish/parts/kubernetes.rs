@@ -1,5 +1,8 @@
 //! A steady Kubernetes-like workload of updates, paginated lists, watches and compactions. Each
 //! member has one connection with one watch, as if it had its own API server.
+//!
+//! Idle CPU usage is measured from when the clients disconnect, so it includes background work such
+//! as checkpoints and detcd's scrub.
 
 use super::meter;
 use crate::client::{Timestamps, connect_leader_first, key, kv, requests, schedule};
@@ -23,7 +26,7 @@ const WHOLE_LOAD: &str = "Total";
 /// The row with the CPU usage after the clients have disconnected.
 const IDLE: &str = "After the Kubernetes workload";
 /// A full minute includes periodic work, such as the start of a scrub.
-pub(crate) const IDLE_DURATION: Duration = Duration::from_secs(60);
+const IDLE_DURATION: Duration = Duration::from_secs(60);
 const WARM_UP: Duration = Duration::from_secs(2);
 const OBJECTS: u64 = 50_000;
 const OBJECT_BYTES: usize = 4096;

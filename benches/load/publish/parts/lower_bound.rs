@@ -1,7 +1,8 @@
 //! The lower bound that the disk and network impose on put latency.
 //!
 //! A put travels from the client to the leader, on to a follower, and back: two round trips. The
-//! follower syncs its log before it responds. The leader can sync its own meanwhile.
+//! follower syncs its log before it responds. The leader can sync its own meanwhile. The bound
+//! ignores TLS, HTTP/2, and contention between members that fsync to the same disk.
 
 use crate::client::value;
 use crate::publish::results::{Figures, Metric};
