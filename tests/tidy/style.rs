@@ -49,8 +49,12 @@ const BANS: &[(&str, &[&str], &str)] = &[
         ],
         "a field of whoever owns the state",
     ),
-    // The gateway's descriptors are immutable, so servers in one process can share them.
-    ("LazyLock", &["rpc/http/gateway/mod.rs"], "a field of whoever owns the state"),
+    // Protobuf descriptors are immutable and expensive to decode, so a process shares them.
+    (
+        "LazyLock",
+        &["rpc/http/gateway/mod.rs", "ctl/detcdctl/output/json.rs"],
+        "a field of whoever owns the state",
+    ),
     (
         "OnceLock",
         &["env/platform/mod.rs", "server/metrics.rs"],

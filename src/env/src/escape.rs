@@ -19,12 +19,21 @@ pub fn printable_lines(text: &str) -> String {
 /// Escapes in JSON's `\u001b` notation, so that a JSON document keeps its meaning.
 fn escape_except(text: &str, kept: &[char]) -> String {
     let mut escaped = String::with_capacity(text.len());
-    for letter in text.chars() {
+    let is_plain = |byte: &u8| matches!(byte, b' '..=b'~');
+    let mut rest = text;
+    loop {
+        // Copy printable ASCII in runs, because a JSON document can have hundreds of megabytes.
+        let (plain, other) = rest.split_at(rest.bytes().take_while(is_plain).count());
+        escaped.push_str(plain);
+
+        let mut letters = other.chars();
+        let Some(letter) = letters.next() else { break };
         if is_unprintable(letter) && !kept.contains(&letter) {
             escaped += &format!("\\u{:04x}", u32::from(letter));
         } else {
             escaped.push(letter);
         }
+        rest = letters.as_str();
     }
     escaped
 }

@@ -7,34 +7,52 @@ const WORDS_MAX: usize = 1000;
 
 /// Quotes bytes like Go's `%q`.
 pub(crate) fn quote(bytes: &[u8]) -> String {
-    let mut quoted = String::from("\"");
+    let mut quoted = String::with_capacity(bytes.len() + 2);
+    quoted.push('"');
     for chunk in bytes.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            match letter {
-                '"' => quoted.push_str("\\\""),
-                '\\' => quoted.push_str("\\\\"),
-                '\x07' => quoted.push_str("\\a"),
-                '\x08' => quoted.push_str("\\b"),
-                '\x0c' => quoted.push_str("\\f"),
-                '\n' => quoted.push_str("\\n"),
-                '\r' => quoted.push_str("\\r"),
-                '\t' => quoted.push_str("\\t"),
-                '\x0b' => quoted.push_str("\\v"),
-                letter if letter.is_ascii_control() => {
-                    quoted.push_str(&format!("\\x{:02x}", letter as u32));
-                }
-                letter if is_unprintable(letter) || (letter.is_whitespace() && letter != ' ') => {
-                    quoted.push_str(&format!("\\u{:04x}", letter as u32))
-                }
-                letter => quoted.push(letter),
-            }
+        let mut rest = chunk.valid();
+        loop {
+            // Most text needs no escaping, and is copied in runs.
+            let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
+            let (plain, other) = rest.split_at(rest.bytes().take_while(is_plain).count());
+            quoted.push_str(plain);
+
+            let mut letters = other.chars();
+            let Some(letter) = letters.next() else { break };
+            push_quoted(&mut quoted, letter);
+            rest = letters.as_str();
         }
         for byte in chunk.invalid() {
-            quoted.push_str(&format!("\\x{byte:02x}"));
+            quoted.extend(hex_escape(*byte).map(char::from));
         }
     }
     quoted.push('"');
     quoted
+}
+
+fn push_quoted(quoted: &mut String, letter: char) {
+    match letter {
+        '"' => quoted.push_str("\\\""),
+        '\\' => quoted.push_str("\\\\"),
+        '\x07' => quoted.push_str("\\a"),
+        '\x08' => quoted.push_str("\\b"),
+        '\x0c' => quoted.push_str("\\f"),
+        '\n' => quoted.push_str("\\n"),
+        '\r' => quoted.push_str("\\r"),
+        '\t' => quoted.push_str("\\t"),
+        '\x0b' => quoted.push_str("\\v"),
+        _ if letter.is_ascii_control() => quoted.extend(hex_escape(letter as u8).map(char::from)),
+        _ if is_unprintable(letter) || (letter.is_whitespace() && letter != ' ') => {
+            quoted.push_str(&format!("\\u{:04x}", letter as u32))
+        }
+        _ => quoted.push(letter),
+    }
+}
+
+/// Escapes a byte like `\x7f`. `format!` is too slow to call for each byte of a value.
+pub(crate) fn hex_escape(byte: u8) -> [u8; 4] {
+    let digits = b"0123456789abcdef";
+    [b'\\', b'x', digits[usize::from(byte >> 4)], digits[usize::from(byte & 0xf)]]
 }
 
 /// Returns a key as it is if that is unambiguous and safe to print, and [quoted](quote) otherwise.

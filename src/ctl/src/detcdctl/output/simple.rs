@@ -1,10 +1,10 @@
 //! The `simple` output format for messages shared by several commands.
 
 use crate::detcdctl::output::Output;
+use crate::detcdctl::output::quoting::hex_escape;
 use detcd_proto::etcdserverpb::response_op::Response;
 use detcd_proto::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse, TxnResponse};
 use detcd_proto::mvccpb::KeyValue;
-use std::fmt::Write;
 
 /// Writes keys and values, which are arbitrary bytes, either verbatim or escaped like `\x61` with
 /// `--hex`.
@@ -40,11 +40,10 @@ impl BytesFormatter {
         if !self.hex {
             return self.line(text);
         }
-        let mut escaped = String::new();
         for byte in text {
-            write!(escaped, "\\x{byte:02x}").expect("writing to a String can't fail");
+            self.bytes.extend_from_slice(&hex_escape(*byte));
         }
-        self.line(escaped.as_bytes());
+        self.bytes.push(b'\n');
     }
 
     pub(crate) fn key_value(&mut self, kv: &KeyValue) {
