@@ -29,6 +29,7 @@
 //! | `checkpoints/checkpoint_dir` | takes, installs and rewrites checkpoints, and reclaims space |
 //! | `checkpoints/hint_writer` | writes the hint files that describe on-disk values at startup |
 //! | `checkpoints/pusher` | on the leader: sends snapshots to followers that can't dial it |
+//! | `data_files/block_cache` | drops cached blocks that are no longer used |
 //! | `integrity/repair` | fetches corrupt values from other members |
 //! | `integrity/scrub` | periodically reads all data files to detect corruption |
 //! | `membership/publish` | publishes this member's name and client URLs |
@@ -82,7 +83,7 @@
 //! | auth tokens | 100,000 | the one closest to expiry is evicted |
 //! | concurrent backups | 4 | `too many requests` |
 //! | queued backup chunks | 16 | the backup waits, and aborts if none is read for a minute |
-//! | cached blocks of data files | 4 MiB | the least recently used block is dropped |
+//! | cached blocks of data files | 1/32 of memory, and 1 GiB | the oldest block is dropped |
 //! | concurrent block reads | 64 | the next reader waits |
 //! | outstanding disk operations | 128 each: reads, writes, names | the next caller waits |
 //! | snapshot offers from the leader | 1 | dropped; the leader offers again |

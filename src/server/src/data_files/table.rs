@@ -69,9 +69,14 @@ impl DataFileTable {
         self.inner.lock()
     }
 
-    /// Limits the block cache to `bytes`.
-    pub(crate) fn limit_cache(&self, bytes: usize) {
-        self.blocks.cache.limit(bytes);
+    /// Lets the block cache use up to `bytes`.
+    pub(crate) fn set_cache_bytes(&self, bytes: usize) {
+        self.blocks.cache.set_capacity(bytes);
+    }
+
+    /// Drops cached blocks that are no longer used. Runs until the server stops.
+    pub(crate) async fn expire_blocks(self: Arc<Self>, clock: Arc<dyn Clock>) {
+        self.blocks.cache.expire(&*clock).await;
     }
 
     /// The data files in order, each with the number of bytes that a rewrite would keep.
@@ -192,8 +197,13 @@ impl DataFileTable {
         let mut needed: BTreeSet<u64> =
             inner.current.files.iter().map(|file| file.meta.id).collect();
         needed.extend(&inner.held);
-        inner.open.retain(|id, _| needed.contains(id));
+        let closed = Vec::from_iter(inner.open.extract_if(.., |id, _| !needed.contains(id)));
         self.corruption.retain(|id| needed.contains(&id));
+        drop(inner);
+
+        for (id, file) in closed {
+            self.blocks.cache.remove_file(id, file.blocks());
+        }
     }
 
     /// The number of values read from data files so far.

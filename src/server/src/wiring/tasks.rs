@@ -70,6 +70,7 @@ impl Handles {
             spawn(repairer.run()),
             spawn(scrubber.run()),
             spawn(copies),
+            spawn(self.files.clone().expire_blocks(self.context.clock.clone())),
             spawn(ticker.run(tick)),
             spawn(prober.run()),
             spawn(checker.run()),
