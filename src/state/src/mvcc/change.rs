@@ -28,11 +28,11 @@ impl Change {
 /// A chunk of history, consisting of complete revisions in ascending order.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct HistoryChunk {
-    /// Each revision with all its changes in `sub` order.
+    /// Each revision that has selected changes, with those changes in `sub` order.
     pub revisions: Vec<(i64, Vec<Change>)>,
     /// The revision from which to continue.
     pub next: i64,
-    /// No later revision exists after `revisions`.
+    /// The read has reached its last revision, or the end of the history.
     pub done: bool,
 }
 

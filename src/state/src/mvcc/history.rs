@@ -3,63 +3,104 @@
 use crate::mvcc::change::{Change, HistoryChunk};
 use crate::mvcc::log::Version;
 use crate::mvcc::store::Store;
+use detcd_env::Threshold;
 use detcd_proto::Result;
 use detcd_proto::mvccpb::KeyValue;
 
+/// Skipping this many changes counts as returning one.
+const SKIPPED_PER_CHANGE: Threshold = Threshold::new("history/skipped-per-change", 16, 1);
+
+/// The parts of a change that a reader of the history needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Selection {
+    /// The change is skipped, and its value is not read.
+    Nothing,
+    /// The change, with `prev` set to `None`.
+    Change,
+    /// The change and the version that it replaced.
+    ChangeAndPrev,
+}
+
+/// A read of the history.
+#[derive(Clone, Copy)]
+pub struct HistoryQuery<'a> {
+    /// The first revision.
+    pub from: i64,
+    /// The last revision.
+    pub to: i64,
+    /// The read ends after the revision in which it reaches this many changes.
+    pub max_changes: usize,
+    /// Selects a change by its key, and by whether it is a delete.
+    pub select: &'a dyn Fn(&[u8], bool) -> Selection,
+}
+
+impl HistoryQuery<'_> {
+    /// Selects all changes from a revision on, with their previous versions.
+    #[cfg(test)]
+    pub(super) fn all(from: i64, max_changes: usize) -> HistoryQuery<'static> {
+        HistoryQuery { from, to: i64::MAX, max_changes, select: &|_, _| Selection::ChangeAndPrev }
+    }
+}
+
 impl Store {
-    /// Returns the changes starting at revision `from`, up to about `max_records` or `max_bytes`.
-    /// Only complete revisions are returned, and the first one may exceed the limits.
+    /// Returns the selected changes, up to about `query.max_changes` or `max_bytes`. Only complete
+    /// revisions are read, and the first one may exceed the limits.
     ///
     /// History begins at the compact revision and includes all of that revision's changes,
     /// including tombstones. It excludes older records that survived compaction. As with newly
     /// applied changes, `prev` values that are not in memory are omitted.
     ///
     /// # Errors
-    /// `Unreadable` when a value of the first revision can't be read. If a value of a later
-    /// revision can't be read, the result ends before that revision.
-    pub fn history(&self, from: i64, max_records: usize, max_bytes: usize) -> Result<HistoryChunk> {
-        let from = from.max(self.compacted).max(0);
+    /// `Unreadable` when a selected value of the first revision can't be read. If a value of a
+    /// later revision can't be read, the result ends before that revision.
+    pub fn history(&self, query: HistoryQuery, max_bytes: usize) -> Result<HistoryChunk> {
+        let from = query.from.max(self.compacted).max(0);
+        let to = query.to.min(self.revision);
         let mut chunk = HistoryChunk { next: from, ..HistoryChunk::default() };
+        let mut selected = 0;
+        let mut skipped = 0;
         let mut bytes = 0_usize;
 
-        let finished = self.log.from(from, 0).take_while(|record| record.main <= self.revision);
-        for (count, record) in
-            finished.filter(|record| self.survives_compaction(record)).enumerate()
-        {
-            let is_new_revision =
-                chunk.revisions.last().is_none_or(|(main, _)| *main != record.main);
-            if is_new_revision && count > 0 && (count >= max_records || bytes >= max_bytes) {
+        for record in self.log.from(from, 0).take_while(|record| record.main <= to) {
+            // From here on, `chunk.next` is the revision that is being read.
+            if record.main > chunk.next {
                 chunk.next = record.main;
-                return Ok(chunk);
-            }
-
-            let change = match self.change(record) {
-                Ok(change) => change,
-                Err(error) => {
-                    // Never return a partial revision.
-                    if !is_new_revision {
-                        chunk.revisions.pop();
-                    }
-                    chunk.next = record.main;
-                    return if chunk.revisions.is_empty() { Err(error) } else { Ok(chunk) };
+                let work = selected + skipped / SKIPPED_PER_CHANGE.get();
+                if work > 0 && (work >= query.max_changes || bytes >= max_bytes) {
+                    return Ok(chunk);
                 }
-            };
-
-            match chunk.revisions.last_mut() {
-                Some((_, changes)) if !is_new_revision => changes.push(change),
-                _ => chunk.revisions.push((record.main, vec![change])),
             }
-            bytes = bytes.saturating_add(self.keys.key(record.key).len() + record.value.len());
+
+            let key = self.keys.key(record.key);
+            let selection = (query.select)(key, record.tombstone());
+            if selection == Selection::Nothing || !self.survives_compaction(record) {
+                skipped += 1;
+                continue;
+            }
+
+            match (self.change(record, selection), chunk.revisions.last_mut()) {
+                (Ok(change), Some((main, changes))) if *main == record.main => changes.push(change),
+                (Ok(change), _) => chunk.revisions.push((record.main, vec![change])),
+                (Err(error), _) => {
+                    // Never return a partial revision.
+                    chunk.revisions.pop_if(|(main, _)| *main == record.main);
+                    return if record.main == from { Err(error) } else { Ok(chunk) };
+                }
+            }
+            selected += 1;
+            bytes = bytes.saturating_add(key.len() + record.value.len());
         }
 
-        chunk.next = from.max(self.revision + 1);
+        chunk.next = from.max(to + 1);
         chunk.done = true;
         Ok(chunk)
     }
 
     /// Rebuilds the change that wrote a record.
-    fn change(&self, record: &Version) -> Result<Change> {
-        let (prev, prev_is_cold) = self.previous_version(record);
+    fn change(&self, record: &Version, selection: Selection) -> Result<Change> {
+        let needs_prev = selection == Selection::ChangeAndPrev;
+        let (prev, prev_is_cold) =
+            if needs_prev { self.previous_version(record) } else { (None, false) };
         let kv = if record.tombstone() {
             let key = self.keys.bytes(record.key);
             KeyValue { key, mod_revision: record.main, ..KeyValue::default() }

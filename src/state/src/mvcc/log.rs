@@ -4,6 +4,7 @@
 //! Compaction merges sparse segments, so the segment count depends on the number of remaining
 //! records rather than on the range of revisions that they span.
 
+use crate::mix::mix;
 use crate::mvcc::key_index::KeyId;
 use crate::mvcc::record::Value;
 use crate::mvcc::record_meta::{Packed, RecordMeta};
@@ -18,6 +19,8 @@ const SEGMENT_RECORDS_MAX: Threshold =
     Threshold::new("log/segment-records-max", if cfg!(test) { 5 } else { 512 }, 5);
 /// A segment is rebuilt once `1 / REMOVED_DIVISOR` of its records are removed.
 const REMOVED_DIVISOR: usize = 4;
+/// The number of tags that a search compares at a time, using vector instructions.
+const TAGS_PER_GROUP: usize = 32;
 /// The key id that marks a removed record until `Segment::rebuild` frees it.
 const REMOVED: KeyId = KeyId::MAX;
 
@@ -60,9 +63,15 @@ impl Version {
     }
 }
 
+/// A short hash of a revision.
+fn tag_of(main: i64, sub: u32) -> u16 {
+    mix((main as u64).rotate_left(32) ^ u64::from(sub)) as u16
+}
+
 /// Consecutive records.
 ///
-/// Invariant: `records` ascends by (main, sub), and none is below `first`.
+/// Invariants: `records` ascends by (main, sub), and none is below `first`; `tags[i]` is the tag of
+/// `records[i]`.
 #[derive(Debug, Default)]
 struct Segment {
     /// The (main, sub) revision of the record that started the segment. It may be gone by now.
@@ -70,12 +79,21 @@ struct Segment {
     /// How many of `records` are marked as removed but not freed yet.
     removed: usize,
     records: Vec<Version>,
+    /// A lookup searches these instead of the records, each of which fills a CPU cache line.
+    tags: Vec<u16>,
     /// The create revision, version and lease of each record for which they do not fit in `Packed`.
     overflow: Vec<RecordMeta>,
 }
 
 impl Segment {
+    /// Makes room for exactly `count` more records.
+    fn reserve(&mut self, count: usize) {
+        self.records.reserve_exact(count);
+        self.tags.reserve_exact(count);
+    }
+
     fn push(&mut self, mut record: Version, meta: RecordMeta) {
+        self.tags.push(tag_of(record.main, record.sub));
         record.meta = Packed::new(record.main, meta, &mut self.overflow);
         self.records.push(record);
     }
@@ -88,8 +106,8 @@ impl Segment {
     /// Frees the removed records, and appends those of `next`, which may be empty.
     fn rebuild(&mut self, next: Segment) {
         // Reallocate, because the allocator may keep the whole block when shrinking in place.
-        let records = Vec::with_capacity(self.len() + next.len());
-        let empty = Segment { first: self.first, records, ..Segment::default() };
+        let mut empty = Segment { first: self.first, ..Segment::default() };
+        empty.reserve(self.len() + next.len());
 
         for Segment { records, overflow, .. } in [std::mem::replace(self, empty), next] {
             for record in records.into_iter().filter(|record| !record.is_removed()) {
@@ -99,15 +117,37 @@ impl Segment {
         }
     }
 
-    /// The index in `records` of this revision's record, even if it is marked as removed.
-    fn position(&self, main: i64, sub: u32) -> Option<usize> {
-        // Fast path: if each revision has exactly one record and none has been removed, the
-        // position can be computed directly.
+    /// The index in `records` of this revision's record, even if it is marked as removed. Adds the
+    /// other records that it visits to `work`.
+    fn position(&self, main: i64, sub: u32, work: &WorkCounter) -> Option<usize> {
+        let tag = tag_of(main, sub);
+        let is_at = |index: usize| {
+            if self.tags.get(index) != Some(&tag) {
+                return false;
+            }
+            let is_found = self.records[index].order() == (main, sub);
+            if !is_found {
+                work.add(1);
+            }
+            is_found
+        };
+
+        // If each revision has exactly one record and none has been removed, the position can be
+        // computed directly.
         let guess = (main - self.first.0) as usize;
-        if self.records.get(guess).is_some_and(|record| record.order() == (main, sub)) {
+        if is_at(guess) {
             return Some(guess);
         }
-        self.records.binary_search_by_key(&(main, sub), Version::order).ok()
+
+        for (number, group) in self.tags.chunks(TAGS_PER_GROUP).enumerate() {
+            let start = number * TAGS_PER_GROUP;
+            if group.contains(&tag)
+                && let Some(index) = (start..start + group.len()).find(|index| is_at(*index))
+            {
+                return Some(index);
+            }
+        }
+        None
     }
 }
 
@@ -138,14 +178,14 @@ impl RevisionLog {
             let space = SEGMENT_RECORDS_MAX.get() - last.records.len();
             if space > 0 {
                 // After a rebuild, doubling the capacity could exceed the segment size.
-                last.records.reserve_exact(space);
+                last.reserve(space);
                 last.push(record, meta);
                 return;
             }
         }
 
-        let records = Vec::with_capacity(SEGMENT_RECORDS_MAX.get());
-        let mut segment = Segment { first, records, ..Segment::default() };
+        let mut segment = Segment { first, ..Segment::default() };
+        segment.reserve(SEGMENT_RECORDS_MAX.get());
         segment.push(record, meta);
         self.segments.push_back(segment);
     }
@@ -183,14 +223,14 @@ impl RevisionLog {
 
     pub(super) fn find(&self, main: i64, sub: u32) -> Option<&Version> {
         let segment = &self.segments[self.segment(main, sub)?];
-        let record = &segment.records[segment.position(main, sub)?];
+        let record = &segment.records[segment.position(main, sub, &self.work)?];
         if record.is_removed() { None } else { Some(record) }
     }
 
     pub(super) fn find_mut(&mut self, main: i64, sub: u32) -> Option<&mut Version> {
         let index = self.segment(main, sub)?;
         let segment = &mut self.segments[index];
-        let position = segment.position(main, sub)?;
+        let position = segment.position(main, sub, &self.work)?;
         let record = &mut segment.records[position];
         if record.is_removed() { None } else { Some(record) }
     }
@@ -199,7 +239,7 @@ impl RevisionLog {
     pub(super) fn remove(&mut self, main: i64, sub: u32) {
         let index = self.segment(main, sub).expect("segment should exist");
         let segment = &mut self.segments[index];
-        let position = segment.position(main, sub).expect("record should exist");
+        let position = segment.position(main, sub, &self.work).expect("record should exist");
         let record = &mut segment.records[position];
         assert!(!record.is_removed(), "record {main}.{sub} is removed twice");
 
@@ -248,6 +288,17 @@ impl RevisionLog {
     /// Like `from`, but includes the removed records that are not freed yet. There can be many
     /// in a row, so a caller that must bound its work has to count them too.
     pub(super) fn with_removed(&self, main: i64, sub: u32) -> impl Iterator<Item = &Version> {
+        self.slices_from(main, sub).flatten().inspect(|_| self.work.add(1))
+    }
+
+    /// The number of records that `with_removed` yields, or `None` if it exceeds `max`.
+    pub(super) fn count_from(&self, main: i64, sub: u32, max: usize) -> Option<usize> {
+        self.slices_from(main, sub)
+            .try_fold(0, |count, records| Some(count + records.len()).filter(|count| *count <= max))
+    }
+
+    /// The records from (main, sub) on, as one slice per segment.
+    fn slices_from(&self, main: i64, sub: u32) -> impl Iterator<Item = &[Version]> {
         let (first, skip) = match self.segment(main, sub) {
             Some(index) => {
                 let records = &self.segments[index].records;
@@ -259,21 +310,74 @@ impl RevisionLog {
 
         let head = self.segments.get(first).map_or(&[][..], |segment| &segment.records[skip..]);
         let tail = self.segments.range((first + 1).min(self.segments.len())..);
-        let records = head.iter().chain(tail.flat_map(|segment| segment.records.iter()));
-        records.inspect(|_| self.work.add(1))
+        std::iter::once(head).chain(tail.map(|segment| &segment.records[..]))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
+    use std::collections::BTreeSet;
+
+    fn record(revision: (i64, u32)) -> Version {
+        Version::new(revision, 0, Value::Resident(Bytes::new()), 0)
+    }
+
+    /// A segment of any length, although `RevisionLog` keeps them short in tests.
+    fn segment_of(revisions: &BTreeSet<(i64, u32)>) -> Segment {
+        let mut segment = Segment::default();
+        for revision in revisions {
+            segment.push(record(*revision), RecordMeta::default());
+        }
+        segment
+    }
+
+    #[test]
+    fn lookup_visits_no_other_records_after_transactions_and_compactions() {
+        // Every third change of 16 transactions has survived.
+        let revisions = (0..512).map(|n| (100 + 7 * i64::from(n / 32), 3 * (n % 32))).collect();
+        let segment = segment_of(&revisions);
+
+        let work = WorkCounter::default();
+        for (index, &(main, sub)) in revisions.iter().enumerate() {
+            assert_eq!(segment.position(main, sub, &work), Some(index));
+        }
+        // A few tags may collide. A binary search would visit eight other records per lookup.
+        assert!(work.pending() < 16, "{} other records were visited", work.pending());
+    }
+
+    #[test]
+    fn lookup_distinguishes_revisions_with_equal_tags() {
+        let colliding = (0..).filter(|main| tag_of(*main, 0) == tag_of(1, 0));
+        let mut revisions: BTreeSet<_> = colliding.take(4).map(|main| (main, 0)).collect();
+        let (absent, _) = revisions.pop_last().unwrap();
+        let segment = segment_of(&revisions);
+
+        let position = |main| segment.position(main, 0, &WorkCounter::default());
+        assert!(revisions.iter().map(|(main, _)| position(*main)).eq([0, 1, 2].map(Some)));
+        assert_eq!(position(absent), None);
+    }
+
+    proptest! {
+        #[test]
+        fn lookup_agrees_with_a_linear_search(
+            revisions in prop::collection::btree_set((0..60_i64, 0..8_u32), 0..200),
+        ) {
+            let segment = segment_of(&revisions);
+            for (main, sub) in (0..60).flat_map(|main| (0..8).map(move |sub| (main, sub))) {
+                let expected = revisions.iter().position(|revision| *revision == (main, sub));
+                prop_assert_eq!(segment.position(main, sub, &WorkCounter::default()), expected);
+            }
+        }
+    }
 
     #[test]
     fn sparse_segments_are_merged_after_record_removal() {
         let meta = |main| RecordMeta { create_revision: main, version: 1, lease: main };
         let mut log = RevisionLog::default();
         for main in 1..=30_000 {
-            log.push(Version::new((main, 0), 0, Value::Resident(Bytes::new()), 0), meta(main));
+            log.push(record((main, 0)), meta(main));
         }
 
         // Keep only every 300th record.

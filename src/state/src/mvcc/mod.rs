@@ -48,6 +48,7 @@ mod branch;
 pub(crate) mod change;
 mod compact;
 mod compare;
+mod count;
 mod crc;
 mod digest;
 mod export;
@@ -62,6 +63,7 @@ mod key_table;
 mod leaf;
 mod log;
 mod memory;
+mod next_pages;
 mod owned;
 pub(crate) mod pins;
 #[cfg(test)]
@@ -86,11 +88,15 @@ mod sums;
 mod tests;
 mod totals;
 pub(crate) mod txn;
+mod value_reads;
 mod values;
+#[cfg(test)]
+mod work_tests;
 
 pub use change::{Change, HistoryChunk, RangeResult};
 pub use export::Export;
 pub use hash_cursor::{HashCursor, HashResult};
+pub use history::{HistoryQuery, Selection};
 pub use memory::ResponseSize;
 pub use range::{CreationOrder, RangeCursor};
 pub use recheck::Recheck;

@@ -1,6 +1,8 @@
 //! Compares the store with its simple model (`reference_model`) on random histories.
 
+use crate::mix::mix;
 use crate::mvcc::change::{Change, RangeResult};
+use crate::mvcc::history::{HistoryQuery, Selection};
 use crate::mvcc::record::{ColdValues, Location, Value};
 use crate::mvcc::reference_model::{Model, OpResult, op_result};
 use crate::mvcc::response::PendingResponse;
@@ -9,15 +11,16 @@ use crate::mvcc::revision::Revision;
 use crate::mvcc::store::{RECORD_OVERHEAD_BYTES, Store};
 use crate::mvcc::txn::Transaction;
 use bytes::Bytes;
-use detcd_proto::Result;
 use detcd_proto::etcdserverpb::compare::TargetUnion;
 use detcd_proto::etcdserverpb::range_request::SortTarget;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use detcd_proto::{Error, Result};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 #[derive(Clone, Debug)]
@@ -29,6 +32,8 @@ enum Step {
     Txn(TxnRequest, usize),
     /// A range request, with the maximum keys and bytes per chunk.
     Range(RangeRequest, usize, usize),
+    /// Reads a range in pages, at this distance from the current revision.
+    List(RangeRequest, i64),
     /// Compacts at this distance from the current revision (negative: in the future).
     Compact(i64),
     /// Runs one `compact_step` with this record limit.
@@ -57,17 +62,38 @@ struct UnfinishedRead {
 
 /// A disk for values: the offset of a location is an index into the list.
 #[derive(Default)]
-struct TestDisk(Mutex<Vec<Bytes>>);
+struct TestDisk {
+    values: Mutex<Vec<Bytes>>,
+    /// Each read shifts out one bit, and fails if it is set.
+    failures: AtomicU64,
+}
 
 impl ColdValues for TestDisk {
     fn read(&self, location: Location) -> Result<Bytes> {
-        Ok(self.0.lock().unwrap()[location.offset as usize].clone())
+        let failures = self.failures.load(Ordering::Relaxed);
+        self.failures.store(failures >> 1, Ordering::Relaxed);
+        if failures & 1 == 1 {
+            return Err(Error::Unreadable);
+        }
+        Ok(self.values.lock().unwrap()[location.offset as usize].clone())
     }
 }
 
 impl TestDisk {
+    /// Retries `read` while about half of the first value reads fail, as chosen by `seed`.
+    fn unreliably<T>(&self, seed: usize, mut read: impl FnMut() -> Result<T>) -> Result<T> {
+        self.failures.store(mix(seed as u64), Ordering::Relaxed);
+        loop {
+            let outcome = read();
+            if !matches!(outcome, Err(Error::Unreadable)) {
+                self.failures.store(0, Ordering::Relaxed);
+                return outcome;
+            }
+        }
+    }
+
     fn keep(&self, value: Bytes) -> Location {
-        let mut values = self.0.lock().unwrap();
+        let mut values = self.values.lock().unwrap();
         let len = value.len() as u32;
         let crc = crc32c::crc32c(&value);
         values.push(value);
@@ -157,6 +183,17 @@ fn range() -> impl Strategy<Value = RangeRequest> {
         })
 }
 
+/// The first page of a listing. Most are plain, like those of Kubernetes.
+fn listing() -> impl Strategy<Value = RangeRequest> {
+    let plain = (range_end(), 1_i64..3).prop_map(|(range_end, limit)| RangeRequest {
+        key: "a".into(),
+        range_end,
+        limit,
+        ..Default::default()
+    });
+    prop_oneof![2 => plain, 1 => range()]
+}
+
 /// The range requests that locks and elections make.
 fn end_of_queue() -> impl Strategy<Value = RangeRequest> {
     let end = prop_oneof![Just(&b"\0"[..]), Just(&b"kd"[..]), Just(&b"l"[..])];
@@ -222,11 +259,12 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (txn(), 1_usize..9).prop_map(|(r, b)| Step::Txn(r, b)),
         4 => (end_of_queue(), 1_usize..5, 1_usize..200).prop_map(|(r, k, b)| Step::Range(r, k, b)),
         6 => (range(), 1_usize..5, 1_usize..200).prop_map(|(r, k, b)| Step::Range(r, k, b)),
+        3 => (listing(), 0_i64..8).prop_map(|(r, distance)| Step::List(r, distance)),
         2 => (-1_i64..12).prop_map(Step::Compact),
         2 => (1_usize..6).prop_map(Step::Sweep),
         2 => (-2_i64..20, 1_usize..6).prop_map(|(from, max)| Step::History(from, max)),
         1 => (-1_i64..12).prop_map(Step::Hash),
-        1 => (0_i64..20, 0_u64..300, 1_usize..9).prop_map(|(r, b, m)| Step::Evict(r, b, m)),
+        3 => (0_i64..20, 0_u64..300, 1_usize..9).prop_map(|(r, b, m)| Step::Evict(r, b, m)),
         1 => Just(Step::Restore),
     ]
 }
@@ -300,11 +338,15 @@ impl Harness {
             assert_eq!(self.store.live_bytes(), self.lazy.live_bytes(), "between two steps");
             assert_eq!(self.store.hash_kv(0), self.lazy.hash_kv(0), "between two steps");
             let since = self.store.revision() + 1;
-            let history = self.store.history(since, 1, 1).unwrap();
+            let history = self.store.history(HistoryQuery::all(since, 1), 1).unwrap();
             assert_eq!((history.revisions.len(), history.done), (0, true), "between two steps");
         };
         let mut response = written.response;
-        while !response.resume_read(&self.store, &mut budget.clone()).unwrap() {
+        for step in budget.. {
+            let resume = || response.resume_read(&self.store, &mut budget.clone());
+            if self.disk.unreliably(step, resume).unwrap() {
+                break;
+            }
             response.pin(&self.store);
             self.store.compact_step(1);
         }
@@ -330,7 +372,10 @@ impl Harness {
             Err(error) => return assert_eq!(expected, Err(error)),
         };
         let mut kvs = Vec::new();
-        while let Some(chunk) = self.store.next_chunk(&mut cursor, max_keys, max_bytes).unwrap() {
+        let mut next_chunk = || self.store.next_chunk(&mut cursor, max_keys, max_bytes);
+        while let Some(chunk) =
+            self.disk.unreliably(max_bytes + kvs.len(), &mut next_chunk).unwrap()
+        {
             assert!(chunk.len() <= max_keys);
             kvs.extend(chunk);
         }
@@ -338,6 +383,18 @@ impl Harness {
         assert_eq!(Ok(result), expected, "in chunks: {request:?}");
         if let Some(found) = cursor.take_creation_orders() {
             self.store.cache_queue(found);
+        }
+    }
+
+    /// Checks some pages of a listing, each of which starts just after the previous one.
+    fn list(&mut self, request: &RangeRequest, distance: i64) {
+        let revision = self.model.revision - distance;
+        let mut request = RangeRequest { revision, ..request.clone() };
+        for _ in 0..4 {
+            self.range(&request, 2, 200);
+            let page = self.model.range(&request).unwrap_or_default();
+            let Some(last) = page.kvs.last() else { return };
+            request.key = [&last.key[..], &[0]].concat().into();
         }
     }
 
@@ -389,6 +446,7 @@ impl Harness {
             Step::Range(request, max_keys, max_bytes) => {
                 self.range(request, *max_keys, *max_bytes);
             }
+            Step::List(request, distance) => self.list(request, *distance),
             Step::Compact(distance) => {
                 let revision = self.model.revision - distance;
                 let hash = (self.model.hash(revision), self.model.compacted);
@@ -444,22 +502,39 @@ impl Harness {
         match read.response.resume_read(&self.store, &mut budget) {
             Ok(false) => return Some(read),
             Ok(true) => assert_eq!(Ok(op_result(&read.response.finish())), read.expected),
-            Err(detcd_proto::Error::Compacted) if read.oldest_revision < self.model.compacted => {}
+            Err(Error::Compacted) if read.oldest_revision < self.model.compacted => {}
             Err(error) => assert_eq!(Err(error), read.expected),
         }
         None
     }
 
-    /// Checks that both stores return the model's history from `from`, in chunks of about `max`
-    /// records.
-    fn history(&self, from: i64, max: usize) {
+    /// Checks that both stores return the model's history from `from`, in chunks of about
+    /// `max_changes` records. Odd chunk sizes select only some changes and previous versions.
+    fn history(&self, from: i64, max_changes: usize) {
+        let select = |key: &[u8], is_delete: bool| {
+            let number = key[key.len() - 1] as usize + usize::from(is_delete);
+            let choices = [Selection::ChangeAndPrev, Selection::Change, Selection::Nothing];
+            choices[number * (max_changes % 2) % 3]
+        };
+
+        let mut expected = self.model.history(from);
+        for (_, changes) in &mut expected {
+            changes.retain_mut(|change| {
+                let selection = select(&change.kv.key, change.deleted);
+                change.prev.take_if(|_| selection == Selection::Change);
+                selection != Selection::Nothing
+            });
+        }
+        expected.retain(|(_, changes)| !changes.is_empty());
+
         for store in [&self.store, &self.lazy] {
             let mut revisions = Vec::new();
-            let mut next = from;
+            let mut query = HistoryQuery { from, to: i64::MAX, max_changes, select: &select };
             loop {
-                let chunk = store.history(next, max, 500).unwrap();
+                let seed = query.from.unsigned_abs() as usize;
+                let chunk = self.disk.unreliably(seed, || store.history(query, 500)).unwrap();
                 revisions.extend(chunk.revisions);
-                next = chunk.next;
+                query.from = chunk.next;
                 if chunk.done {
                     break;
                 }
@@ -467,8 +542,8 @@ impl Harness {
             for (_, changes) in &mut revisions {
                 *changes = self.filled(std::mem::take(changes));
             }
-            assert_eq!(revisions, self.model.history(from));
-            assert_eq!(next, from.max(self.model.compacted).max(self.model.revision + 1));
+            assert_eq!(revisions, expected);
+            assert_eq!(query.from, from.max(self.model.compacted).max(self.model.revision + 1));
         }
     }
 

@@ -1,14 +1,19 @@
 //! Range requests, which read one point in history either in a single call or in bounded chunks.
 
 use crate::mvcc::change::RangeResult;
+use crate::mvcc::count::COUNTED_CHANGES_MAX;
 use crate::mvcc::index::Walk;
-use crate::mvcc::key_index::KeyId;
+use crate::mvcc::key_index::{KeyId, KeyRevision};
+use crate::mvcc::leaf::LEAF_KEYS;
 use crate::mvcc::log::Version;
+use crate::mvcc::memory::ResponseSize;
 use crate::mvcc::pins::Pin;
 use crate::mvcc::queue::{End, QUEUE_KEYS_MIN, Queue};
 use crate::mvcc::revision::{KeyRange, Point};
 use crate::mvcc::sort::{Candidate, SortKey, Sorter};
 use crate::mvcc::store::Store;
+use crate::mvcc::value_reads::{FoundKeys, ValueReads};
+use crate::work::BYTES_PER_KEY;
 use bytes::Bytes;
 use detcd_env::Threshold;
 use detcd_proto::etcdserverpb::RangeRequest;
@@ -16,7 +21,10 @@ use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use detcd_proto::mvccpb::KeyValue;
 use detcd_proto::{Error, Result};
 use std::collections::BTreeSet;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
+
+/// The approximate maximum bytes of keys and values that a response finds at a time.
+pub(super) const CHUNK_BYTES: Threshold = Threshold::new("response/chunk-bytes", 1 << 20, 64);
 
 /// A range request in progress, which reads at one point of the history.
 ///
@@ -32,13 +40,19 @@ pub struct RangeCursor {
     /// The last key that was visited.
     after: Option<Bytes>,
     phase: Phase,
-    /// `count` is known from the index, without visiting every key.
+    /// The keys of the response that the caller has not taken yet.
+    found: FoundKeys,
+    /// `count` is known without visiting every key.
     has_exact_count: bool,
+    /// The range is a page of a listing, and its count may be kept for the next page.
+    is_listing: bool,
+    /// The last key of such a page.
+    last_listed: Option<Bytes>,
     /// The create revision of each visited key. Collected only if the store may cache the range's
     /// creation order.
     queue: Option<Vec<(i64, KeyId)>>,
-    /// Keys returned so far.
-    returned: i64,
+    /// The keys so far that were returned, or that passed the filters of a sorted range.
+    selected: usize,
     /// The total length of the returned keys' values, even if the request is for keys only.
     pub(super) value_bytes: usize,
     /// Keys looked at so far.
@@ -64,11 +78,22 @@ impl RangeCursor {
     /// abort this read.
     pub fn unpin(&mut self) {
         self.pin = None;
+        // Without a pin, the cursor can't tell whether the store has been replaced.
+        self.is_listing = false;
     }
 
-    /// The memory used by keys buffered for sorting.
-    pub(super) fn unsorted_bytes(&self) -> usize {
-        if let Phase::Gather(sorter) = &self.phase { sorter.bytes() } else { 0 }
+    /// The size of the keys that the cursor holds, including those buffered for sorting.
+    pub(super) fn size(&self) -> ResponseSize {
+        let mut size = self.found.size();
+        if let Phase::Gather(sorter, unread) | Phase::SortValues(sorter, unread) = &self.phase {
+            size.bytes += sorter.bytes() + unread.bytes();
+        }
+        size
+    }
+
+    /// Takes the keys of the response, once `Store::resume_range` has returned true.
+    pub(super) fn take_keys(&mut self) -> Vec<KeyValue> {
+        self.found.take()
     }
 
     /// The keys in the order of their creation, once all of them have been visited.
@@ -98,23 +123,17 @@ enum Order {
 enum Phase {
     /// Visits keys and returns them.
     Walk,
-    /// Visits all keys and keeps those that belong to the response.
-    Gather(Sorter),
+    /// Visits all keys and keeps those that belong to the response. A sort by value only lists the
+    /// values to read.
+    Gather(Sorter, ValueReads),
+    /// Reads those values and offers them to the sorter.
+    SortValues(Sorter, ValueReads),
     /// Returns the keys that were kept.
     Emit(std::vec::IntoIter<Candidate>),
     /// Visits the keys after the limit, to count them.
     Count,
     Done,
 }
-
-/// The maximum number of later changes to replay when correcting a range's key count or cached
-/// creation order. With more, the keys are counted by a scan, and the order is not cached. (Small
-/// in tests, to cover both cases.)
-const COUNTED_CHANGES_MAX: Threshold =
-    Threshold::new("range/counted-changes-max", if cfg!(test) { 4 } else { 8192 }, 4);
-
-/// The maximum bytes of values that a sort by value reads, or fetches from disk, at a time.
-const PREFETCH_BYTES_MAX: Threshold = Threshold::new("range/asked-bytes-max", 1 << 20, 16);
 
 /// Rejects an unknown sort target, which crashes etcd. An unknown sort order falls back to key
 /// order, as in etcd.
@@ -140,27 +159,46 @@ fn order(request: &RangeRequest) -> Order {
     }
 }
 
-/// Whether a record passes the request's revision filters. A value of 0 disables a filter.
-fn passes_filters(store: &Store, request: &RangeRequest, record: &Version) -> bool {
-    let created = store.log.meta(record).create_revision;
-    let modified = record.main;
-    (request.max_mod_revision == 0 || modified <= request.max_mod_revision)
-        && (request.min_mod_revision == 0 || modified >= request.min_mod_revision)
-        && (request.max_create_revision == 0 || created <= request.max_create_revision)
-        && (request.min_create_revision == 0 || created >= request.min_create_revision)
+/// The maximum number of keys in the response, if the request has a limit.
+fn limit(request: &RangeRequest) -> Option<usize> {
+    usize::try_from(request.limit).ok().filter(|limit| *limit > 0)
+}
+
+fn has_filters(request: &RangeRequest) -> bool {
+    request.min_mod_revision != 0
+        || request.max_mod_revision != 0
+        || request.min_create_revision != 0
+        || request.max_create_revision != 0
+}
+
+/// Whether a version passes the request's revision filters. A value of 0 disables a filter. Only
+/// the filters on the create revision need the record.
+fn passes_filters(store: &Store, request: &RangeRequest, mark: KeyRevision) -> bool {
+    let is_within = |revision: i64, min: i64, max: i64| {
+        (min == 0 || revision >= min) && (max == 0 || revision <= max)
+    };
+    if !is_within(mark.main, request.min_mod_revision, request.max_mod_revision) {
+        return false;
+    }
+    if request.min_create_revision == 0 && request.max_create_revision == 0 {
+        return true;
+    }
+    is_within(created(store, mark), request.min_create_revision, request.max_create_revision)
+}
+
+fn created(store: &Store, mark: KeyRevision) -> i64 {
+    store.log.meta(store.record(mark)).create_revision
 }
 
 /// The maximum number of keys to sort, which is normally unlimited. However, if a request has a
 /// limit but no sort order or filter, etcd sorts only the first `limit + 1` keys in the range
 /// (`executeRange`, txn/range.go).
-fn sorted_keys_max(request: &RangeRequest) -> u64 {
-    let unordered = request.sort_order == SortOrder::None as i32;
-    let filtered = request.min_mod_revision != 0
-        || request.max_mod_revision != 0
-        || request.min_create_revision != 0
-        || request.max_create_revision != 0;
-    let truncates_before_sort = unordered && !filtered && request.limit > 0;
-    if truncates_before_sort { request.limit.unsigned_abs().saturating_add(1) } else { u64::MAX }
+fn sorted_keys_max(request: &RangeRequest) -> usize {
+    let is_unordered = request.sort_order == SortOrder::None as i32;
+    match limit(request) {
+        Some(limit) if is_unordered && !has_filters(request) => limit.saturating_add(1),
+        _ => usize::MAX,
+    }
 }
 
 /// Recognizes a request for only the first or the last created key of a range, which a `Queue` can
@@ -179,19 +217,6 @@ fn queue_end(request: &RangeRequest, order: Order) -> Option<End> {
         min_create: request.min_create_revision,
         max_create: request.max_create_revision,
     })
-}
-
-/// What `RangeCursor::advance` does after it has passed a key to its visitor.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum VisitAction {
-    Continue,
-    /// Stops after this key.
-    Stop,
-    /// Stops before this key; the next visit begins with it.
-    Retry,
-    /// Like `Retry`, but first passes the following keys to the visitor too, so that all their
-    /// values are fetched from disk together.
-    Prefetch,
 }
 
 impl Store {
@@ -216,15 +241,11 @@ impl Store {
         }
 
         let mut cursor = self.open_range(request)?;
-        let mut kvs = Vec::new();
-        while let Some(chunk) = self.next_chunk(&mut cursor, usize::MAX, usize::MAX)? {
-            if kvs.is_empty() {
-                kvs = chunk;
-            } else {
-                kvs.extend(chunk);
-            }
+        let mut budget = usize::MAX;
+        while !self.resume_range(&mut cursor, &mut budget)? {
+            budget = usize::MAX;
         }
-        Ok(RangeResult { kvs, more: cursor.more, count: cursor.count })
+        Ok(RangeResult { kvs: cursor.take_keys(), more: cursor.more, count: cursor.count })
     }
 
     /// Caches a range's creation order, so that its oldest or newest key can be found without a
@@ -258,12 +279,18 @@ impl Store {
         self.check_not_swept(point)?;
 
         let id = self.index.get(&self.keys, &request.key);
-        let Some(record) = id.and_then(|id| self.visible_at(id, point)) else {
+        let Some(mark) = id.and_then(|id| self.revision_at(id, point)) else {
             return Ok(RangeResult::default());
         };
         let mut found = RangeResult { kvs: Vec::new(), more: false, count: 1 };
-        if !request.count_only && passes_filters(self, request, record) {
-            found.kvs.push(response_kv(self, request, record)?);
+        if !request.count_only && passes_filters(self, request, mark) {
+            let record = self.record(mark);
+            let kv = if request.keys_only {
+                self.without_value(record)
+            } else {
+                self.key_value(record)?
+            };
+            found.kvs.push(kv);
         }
         Ok(found)
     }
@@ -307,13 +334,17 @@ impl Store {
     /// Begins a range at a point that is not compacted, or that the caller has pinned.
     pub(super) fn open_range_at(&self, request: &RangeRequest, point: Point) -> RangeCursor {
         let range = KeyRange::new(&request.key, &request.range_end);
-        let count = self.count_from_index(&range, point);
         let order = order(request);
+        let is_past = point != self.uncommitted_point();
+
+        // A range without a limit visits all of its keys anyway.
+        let needs_count = request.count_only || limit(request).is_some();
+        let count = if needs_count { self.count_without_scan(&range, point) } else { None };
 
         // Locks and elections ask for the first or the last created key. A queue (the range's keys
         // cached in creation order) answers that without a scan. If a large range has no queue yet,
         // this scan collects one.
-        let end = if point == self.uncommitted_point() { queue_end(request, order) } else { None };
+        let end = if is_past { None } else { queue_end(request, order) };
         let queue = if end.is_some() { self.queues.find(&range) } else { None };
         let collects_queue =
             end.is_some() && queue.is_none() && count >= Some(QUEUE_KEYS_MIN.get() as i64);
@@ -329,7 +360,10 @@ impl Store {
             if count.is_some() { Phase::Done } else { Phase::Count }
         } else if let Order::By(_) = order {
             let descending = request.sort_order == SortOrder::Descend as i32;
-            Phase::Gather(Sorter::new(usize::try_from(request.limit).unwrap_or(0), descending))
+            Phase::Gather(
+                Sorter::new(limit(request).unwrap_or(0), descending),
+                ValueReads::default(),
+            )
         } else {
             Phase::Walk
         };
@@ -344,9 +378,12 @@ impl Store {
             order,
             after: None,
             phase,
+            found: FoundKeys::default(),
             has_exact_count: count.is_some(),
+            is_listing: is_past && order == Order::Ascending && !has_filters(request),
+            last_listed: None,
             queue: if collects_queue { Some(Vec::new()) } else { None },
-            returned: 0,
+            selected: 0,
             value_bytes: 0,
             visited: 0,
             count: count.unwrap_or(0),
@@ -354,45 +391,13 @@ impl Store {
         }
     }
 
-    /// Computes the exact number of keys in a range at a given point, by adjusting the current
-    /// count for later changes. Returns `None` if this cannot be done cheaply.
-    fn count_from_index(&self, range: &KeyRange, point: Point) -> Option<i64> {
-        if matches!(range, KeyRange::One(_)) {
-            return None;
-        }
-        let live = self.index.live_within(&self.keys, range.bounds());
-        let mut count = i64::try_from(live).expect("keys fit into memory");
-        if point == self.uncommitted_point() {
-            return Some(count);
-        }
-
-        // Adjust the count once per key modified after `point`, at that key's first change.
-        for (seen, record) in self.log.from(point.main, point.sub).enumerate() {
-            if seen == COUNTED_CHANGES_MAX.get() {
-                return None;
-            }
-            let entry = self.keys.entry(record.key);
-            let before = entry.before(record.main, record.sub);
-            let is_first_change =
-                before.is_none_or(|mark| (mark.main, mark.sub) < (point.main, point.sub));
-            if is_first_change && range.contains(self.keys.key(record.key)) {
-                let was_live = before.is_some_and(|mark| !mark.tombstone);
-                let is_live = !entry.newest().tombstone;
-                count += i64::from(was_live) - i64::from(is_live);
-            }
-        }
-        Some(count)
-    }
-
     /// Continues a range. Visits at most `max_keys` keys and returns about `max_bytes` of keys and
     /// values, but at least one key. A chunk may be empty; `None` means that the range is complete.
     ///
-    /// A chunk ends before a value that can't be read now. If it would be empty, the call returns
-    /// the error instead, and the next call tries again.
-    ///
     /// # Errors
-    /// Returns `Compacted` if the cursor's revision has been compacted and either the cursor is
-    /// unpinned or this store has replaced the one that it was opened on.
+    /// Returns `Unreadable` if a value can't be read now, in which case the next call continues
+    /// with the same chunk. Returns `Compacted` if the cursor's revision has been compacted and
+    /// either the cursor is unpinned or this store has replaced the one that it was opened on.
     pub fn next_chunk(
         &self,
         cursor: &mut RangeCursor,
@@ -400,27 +405,54 @@ impl Store {
         max_bytes: usize,
     ) -> Result<Option<Vec<KeyValue>>> {
         assert!(max_keys > 0, "a chunk without keys never ends");
+        self.check_cursor(cursor)?;
+        if cursor.found.is_complete() {
+            if matches!(cursor.phase, Phase::Done) {
+                return Ok(None);
+            }
+            cursor.find_keys(self, max_keys, max_bytes)?;
+        }
+
+        // The chunk is already limited, so its values need no budget.
+        while !cursor.found.is_complete() {
+            let mut budget = usize::MAX;
+            cursor.found.read_values(self, &mut budget)?;
+        }
+        Ok(Some(cursor.take_keys()))
+    }
+
+    /// Continues a range that is returned as a whole, subtracting the work from `budget`. Returns
+    /// true once it is complete. Fails like `next_chunk`.
+    pub(super) fn resume_range(
+        &self,
+        cursor: &mut RangeCursor,
+        budget: &mut usize,
+    ) -> Result<bool> {
+        self.check_cursor(cursor)?;
+        while !matches!(cursor.phase, Phase::Done) {
+            if *budget == 0 {
+                return Ok(false);
+            }
+            let work = cursor.find_keys(self, *budget, CHUNK_BYTES.get())?;
+            *budget = budget.saturating_sub(work);
+        }
+        cursor.found.read_values(self, budget)
+    }
+
+    /// Checks that this store has the records that a cursor needs.
+    fn check_cursor(&self, cursor: &mut RangeCursor) -> Result<()> {
         let store_was_replaced = match &mut cursor.pin {
             Some(pin) => self.renew_pin(pin)?,
             None if cursor.point.main <= self.compacted => return Err(Error::Compacted),
             None => false,
         };
-        self.check_not_swept(cursor.point)?;
         if store_was_replaced {
-            // The collected key ids are valid only in the old store.
+            // The collected key ids are valid only in the old store, which may also have been
+            // corrupt, so this store must not cache its results.
             cursor.queue = None;
+            cursor.is_listing = false;
         }
-
-        match cursor.phase {
-            Phase::Walk => cursor.walk(self, max_keys, max_bytes).map(Some),
-            Phase::Gather(_) => cursor.gather(self, max_keys).map(Some),
-            Phase::Emit(_) => cursor.emit(self, max_keys, max_bytes),
-            Phase::Count => {
-                cursor.count(self, max_keys);
-                Ok(Some(Vec::new()))
-            }
-            Phase::Done => Ok(None),
-        }
+        self.check_not_swept(cursor.point)
     }
 
     /// Moves a pin to this store if a snapshot has replaced the store that created the pin. Returns
@@ -437,22 +469,49 @@ impl Store {
     }
 }
 
-// The phases of a range, which `Store::next_chunk` selects.
+/// Receives a key that exists at the cursor's point, with the revision that is visible there.
+type Visitor<'a> = &'a mut dyn FnMut(&mut RangeCursor, KeyId, KeyRevision) -> ControlFlow<()>;
+
+fn break_if(is_done: bool) -> ControlFlow<()> {
+    if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+}
+
+// The phases of a range.
 impl RangeCursor {
-    /// Moves the cursor over up to `max` keys, and passes those that exist at the cursor's point to
-    /// `visitor`. Returns true at the end of the range.
-    fn advance(
-        &mut self,
-        store: &Store,
-        max: usize,
-        visitor: &mut dyn FnMut(&mut RangeCursor, &Version) -> VisitAction,
-    ) -> bool {
+    /// Continues the current phase with up to `max_keys` keys, and adds about `max_bytes` to
+    /// `found` at most. Returns the work done, in keys. Only a sort by value can fail.
+    fn find_keys(&mut self, store: &Store, max_keys: usize, max_bytes: usize) -> Result<usize> {
+        let visited = self.visited;
+        let before = self.found.size();
+        let bytes_max = before.bytes.saturating_add(max_bytes);
+
+        match &mut self.phase {
+            Phase::Walk => self.walk(store, max_keys, bytes_max),
+            Phase::Gather(..) => self.gather(store, max_keys),
+            Phase::SortValues(sorter, unread) => {
+                let mut budget = max_keys;
+                unread.read(store, &mut budget, |position, record, value| {
+                    sorter.offer(SortKey::Value(value), position, (record.main, record.sub));
+                })?;
+                self.finish_sort();
+                return Ok(max_keys - budget);
+            }
+            Phase::Emit(_) => self.emit(store, max_keys, bytes_max),
+            Phase::Count => self.count(store, max_keys),
+            Phase::Done => unreachable!("the caller checked the phase"),
+        }
+
+        let keys = self.found.size().keys - before.keys;
+        let bytes = self.found.size().bytes - before.bytes;
+        Ok(self.visited - visited + keys.max(bytes / BYTES_PER_KEY))
+    }
+
+    /// The next keys in the index, at most `max`.
+    fn next_ids(&self, store: &Store, max: usize) -> Vec<KeyId> {
         // Resume after the last key that was visited.
-        let after = self.after.take();
-        let range = self.range.clone();
-        let (mut lower, mut upper) = range.bounds();
+        let (mut lower, mut upper) = self.range.bounds();
         let descending = self.order == Order::Descending;
-        if let Some(after) = &after {
+        if let Some(after) = &self.after {
             let bound = if descending { &mut upper } else { &mut lower };
             *bound = Bound::Excluded(after);
         }
@@ -460,249 +519,196 @@ impl RangeCursor {
         if let (Bound::Included(lower), Bound::Excluded(upper)) = (lower, upper)
             && lower >= upper
         {
-            return true;
+            return Vec::new();
         }
 
-        let mut visited = 0;
-        let mut prefetched = 0;
-        let mut ended = true;
-        let mut last = None;
-        let walk = if descending { Walk::Descending } else { Walk::Ascending };
-        store.index.visit(&store.keys, (lower, upper), walk, &mut |id| {
-            let record = store.visible_at(id, self.point);
-            let next = record.map_or(VisitAction::Continue, |record| visitor(self, record));
-            if next == VisitAction::Retry {
-                ended = false;
-                return false;
-            }
-
-            // Once a value is missing, the cursor stays before it. Later keys are only prefetched.
-            if next == VisitAction::Prefetch || prefetched > 0 {
-                ended = false;
-                prefetched += 1;
-                return prefetched < max;
-            }
-
-            visited += 1;
-            last = Some(id);
-            if next == VisitAction::Stop || visited >= max {
-                ended = false;
-                return false;
-            }
-            true
-        });
-
-        self.visited += visited;
-        self.after = match last {
-            Some(id) => Some(store.keys.bytes(id)),
-            None => after,
+        let walk = if descending {
+            Walk::Descending
+        } else if self.point == store.uncommitted_point() {
+            Walk::Live
+        } else {
+            Walk::Ascending
         };
+        let mut ids = Vec::with_capacity(max.min(LEAF_KEYS));
+        store.index.visit(&store.keys, (lower, upper), walk, &mut |id| {
+            ids.push(id);
+            ids.len() < max
+        });
+        ids
+    }
+
+    /// Moves the cursor over up to `max` keys, until `visitor` breaks. Returns true at the end of
+    /// the range.
+    fn advance(&mut self, store: &Store, max: usize, visitor: Visitor) -> bool {
+        // Keys that were not written in order are scattered in memory. A separate pass lets the CPU
+        // overlap their cache misses.
+        let ids = self.next_ids(store, max);
+        let marks: Vec<_> = ids.iter().map(|id| store.revision_at(*id, self.point)).collect();
+
+        let mut ended = ids.len() < max;
+        let mut last = None;
+        for (id, mark) in ids.into_iter().zip(marks) {
+            self.visited += 1;
+            last = Some(id);
+            let Some(mark) = mark else { continue };
+            if !self.has_exact_count {
+                self.count += 1;
+            }
+            if visitor(self, id, mark).is_break() {
+                ended = false;
+                break;
+            }
+        }
+
+        if let Some(id) = last {
+            self.after = Some(store.keys.bytes(id));
+        }
         ended
     }
 
-    /// Reads the next chunk of a range in key order.
-    fn walk(&mut self, store: &Store, max_keys: usize, max_bytes: usize) -> Result<Vec<KeyValue>> {
-        let mut kvs = Vec::new();
-        let mut bytes = 0_usize;
-        let mut failure = None;
-        let mut is_over_limit = false;
-        let ended = self.advance(store, max_keys, &mut |cursor, record| {
-            if failure.is_some() {
-                return prefetch(store, record, &mut bytes, max_bytes);
-            }
+    /// Finds the next keys of a range in key order, until `found` has `bytes_max`.
+    fn walk(&mut self, store: &Store, max_keys: usize, bytes_max: usize) {
+        // One key beyond the limit decides `more`. If filters or deletions leave too few keys, each
+        // call visits twice as many as the last.
+        let limit = limit(&self.request).unwrap_or(usize::MAX);
+        let max_keys = max_keys.min(limit.saturating_add(self.visited + 1));
 
-            let passes = passes_filters(store, &cursor.request, record);
-            let is_full = cursor.request.limit > 0 && cursor.returned == cursor.request.limit;
-            if passes && is_full {
-                is_over_limit = true;
+        let ended = self.advance(store, max_keys, &mut |cursor, id, mark| {
+            if !passes_filters(store, &cursor.request, mark) {
+                return ControlFlow::Continue(());
+            }
+            if cursor.selected == limit {
                 cursor.more = true;
-            } else if passes {
-                let kv = match response_kv(store, &cursor.request, record) {
-                    Ok(kv) => kv,
-                    Err(error) => {
-                        failure = Some(error);
-                        return if kvs.is_empty() {
-                            VisitAction::Prefetch
-                        } else {
-                            VisitAction::Retry
-                        };
-                    }
-                };
-                // 32 bytes approximate the encoding of the other fields.
-                bytes = bytes.saturating_add(kv.key.len() + kv.value.len() + 32);
-                cursor.returned += 1;
-                cursor.value_bytes += record.value.len();
-                kvs.push(kv);
+                return ControlFlow::Break(());
             }
 
-            if !cursor.has_exact_count {
-                cursor.count += 1;
+            cursor.add_to_response(store, store.record(mark), None);
+            cursor.selected += 1;
+            if cursor.selected == limit && cursor.is_listing {
+                cursor.last_listed = Some(store.keys.bytes(id));
             }
-            if is_over_limit || bytes >= max_bytes {
-                VisitAction::Stop
-            } else {
-                VisitAction::Continue
-            }
+            break_if(cursor.found.size().bytes >= bytes_max)
         });
 
-        // Return the keys read so far. The next call retries the unreadable value.
-        if kvs.is_empty()
-            && let Some(error) = failure
-        {
-            return Err(error);
+        if ended || matches!(self.range, KeyRange::One(_)) || (self.more && self.has_exact_count) {
+            self.finish_walk(store);
+        } else if self.more {
+            self.phase = Phase::Count;
         }
-
-        if ended || matches!(self.range, KeyRange::One(_)) {
-            self.phase = Phase::Done;
-        } else if is_over_limit {
-            self.phase = if self.has_exact_count { Phase::Done } else { Phase::Count };
-        }
-        Ok(kvs)
-    }
-
-    /// Offers the next keys of a sorted range to its sorter. The chunk is always empty: `emit`
-    /// returns the keys once all are sorted.
-    fn gather(&mut self, store: &Store, max_keys: usize) -> Result<Vec<KeyValue>> {
-        let Phase::Gather(mut sorter) = std::mem::replace(&mut self.phase, Phase::Done) else {
-            unreachable!("the caller matched the phase")
-        };
-        let Order::By(target) = self.order else { unreachable!("only sorted ranges gather") };
-        let offers_max = sorted_keys_max(&self.request);
-        let step_bytes_max = sorter.bytes() + PREFETCH_BYTES_MAX.get();
-
-        let mut failure = None;
-        let mut prefetched_bytes = 0;
-        let mut has_enough = false;
-        let ended = self.advance(store, max_keys, &mut |cursor, record| {
-            if failure.is_some() {
-                return prefetch(store, record, &mut prefetched_bytes, PREFETCH_BYTES_MAX.get());
-            }
-
-            let passes = passes_filters(store, &cursor.request, record);
-            if passes && sorter.candidate_count() >= offers_max {
-                // The remaining keys matter only if they must be counted.
-                has_enough = cursor.has_exact_count;
-            } else if passes {
-                match sort_key(store, record, target) {
-                    Ok(key) => sorter.offer(key, (record.main, record.sub)),
-                    Err(error) => {
-                        failure = Some(error);
-                        return VisitAction::Prefetch;
-                    }
-                }
-            }
-
-            if !cursor.has_exact_count {
-                cursor.count += 1;
-            }
-            if let Some(queue) = &mut cursor.queue {
-                queue.push((store.log.meta(record).create_revision, record.key));
-            }
-            if has_enough || sorter.bytes() > step_bytes_max {
-                VisitAction::Stop
-            } else {
-                VisitAction::Continue
-            }
-        });
-
-        if ended || has_enough {
-            let (candidates, more) = sorter.finish();
-            self.more = more;
-            self.phase = Phase::Emit(candidates.into_iter());
-        } else {
-            self.phase = Phase::Gather(sorter);
-        }
-        match failure {
-            Some(error) => Err(error),
-            None => Ok(Vec::new()),
-        }
-    }
-
-    /// Reads the next chunk of the sorted keys. Returns None when there are no more.
-    fn emit(
-        &mut self,
-        store: &Store,
-        max_keys: usize,
-        max_bytes: usize,
-    ) -> Result<Option<Vec<KeyValue>>> {
-        let Phase::Emit(candidates) = &mut self.phase else {
-            unreachable!("the caller matched the phase")
-        };
-
-        let mut kvs = Vec::new();
-        let mut bytes = 0_usize;
-        while kvs.len() < max_keys && bytes < max_bytes {
-            let Some(next) = candidates.as_slice().first() else {
-                self.phase = Phase::Done;
-                return Ok(if kvs.is_empty() { None } else { Some(kvs) });
-            };
-
-            let (main, sub) = next.revision;
-            let record = store.log.find(main, sub).expect("a pinned revision keeps its records");
-            let kv = match response_kv(store, &self.request, record) {
-                Ok(kv) => kv,
-                Err(error) if kvs.is_empty() => {
-                    prefetch_candidates(store, candidates.as_slice(), max_keys, max_bytes);
-                    return Err(error);
-                }
-                // Return the keys read so far. The next call retries this value.
-                Err(_) => break,
-            };
-
-            candidates.next();
-            self.value_bytes += record.value.len();
-            // 32 bytes approximate the encoding of the other fields.
-            bytes = bytes.saturating_add(kv.key.len() + kv.value.len() + 32);
-            kvs.push(kv);
-        }
-        Ok(Some(kvs))
     }
 
     /// Counts the next keys of a range without returning them.
     fn count(&mut self, store: &Store, max_keys: usize) {
-        let ended = self.advance(store, max_keys, &mut |cursor, _| {
-            cursor.count += 1;
-            VisitAction::Continue
+        if self.advance(store, max_keys, &mut |_, _, _| ControlFlow::Continue(())) {
+            self.finish_walk(store);
+        }
+    }
+
+    /// Ends a range in key order, and keeps the number of remaining keys for the next page.
+    fn finish_walk(&mut self, store: &Store) {
+        self.phase = Phase::Done;
+        if self.is_listing
+            && self.more
+            && let Some(last_key) = &self.last_listed
+        {
+            let remaining = self.count - self.request.limit;
+            store.next_pages.insert(self.point, &self.range, last_key, remaining);
+        }
+    }
+
+    /// Adds a record to `found`. `value` is its value, if that has been read already.
+    fn add_to_response(&mut self, store: &Store, record: &Version, value: Option<Bytes>) {
+        self.value_bytes += record.value.len();
+        if self.request.keys_only {
+            self.found.push(store.without_value(record));
+        } else if let Some(value) = value {
+            self.found.push(KeyValue { value, ..store.without_value(record) });
+        } else {
+            self.found.push_record(store, record);
+        }
+    }
+
+    /// Offers the next keys of a sorted range to its sorter. `emit` returns the keys once all are
+    /// sorted.
+    fn gather(&mut self, store: &Store, max_keys: usize) {
+        let Phase::Gather(mut sorter, mut unread) = std::mem::replace(&mut self.phase, Phase::Done)
+        else {
+            unreachable!("the caller matched the phase")
+        };
+        let Order::By(target) = self.order else { unreachable!("only sorted ranges gather") };
+        let selected_max = sorted_keys_max(&self.request);
+
+        let mut has_enough = false;
+        let ended = self.advance(store, max_keys, &mut |cursor, id, mark| {
+            if let Some(queue) = &mut cursor.queue {
+                queue.push((created(store, mark), id));
+            }
+            if !passes_filters(store, &cursor.request, mark) {
+                return ControlFlow::Continue(());
+            }
+            if cursor.selected == selected_max {
+                // The remaining keys matter only if they must be counted.
+                has_enough = cursor.has_exact_count;
+                return break_if(has_enough);
+            }
+
+            match sort_number(store, mark, target) {
+                Some(number) => {
+                    sorter.offer(SortKey::Number(number), cursor.selected, (mark.main, mark.sub));
+                }
+                None => unread.push(store.record(mark), cursor.selected),
+            }
+            cursor.selected += 1;
+            ControlFlow::Continue(())
         });
-        if ended {
-            self.phase = Phase::Done;
+
+        if ended || has_enough {
+            self.phase = Phase::SortValues(sorter, unread);
+            self.finish_sort();
+        } else {
+            self.phase = Phase::Gather(sorter, unread);
+        }
+    }
+
+    /// Sorts the keys, unless values remain to be read.
+    fn finish_sort(&mut self) {
+        self.phase = match std::mem::replace(&mut self.phase, Phase::Done) {
+            Phase::SortValues(sorter, unread) if unread.is_empty() => {
+                let (candidates, more) = sorter.finish();
+                self.more = more;
+                Phase::Emit(candidates.into_iter())
+            }
+            unfinished => unfinished,
+        };
+    }
+
+    /// Moves the next sorted keys to `found`, until it has `bytes_max`.
+    fn emit(&mut self, store: &Store, max_keys: usize, bytes_max: usize) {
+        let Phase::Emit(mut candidates) = std::mem::replace(&mut self.phase, Phase::Done) else {
+            unreachable!("the caller matched the phase")
+        };
+
+        for candidate in candidates.by_ref().take(max_keys) {
+            let (main, sub) = candidate.revision;
+            let record = store.log.find(main, sub).expect("a pinned revision keeps its records");
+            self.add_to_response(store, record, candidate.into_value());
+            if self.found.size().bytes >= bytes_max {
+                break;
+            }
+        }
+        if candidates.len() > 0 {
+            self.phase = Phase::Emit(candidates);
         }
     }
 }
 
-/// Tries to read a value and discards the result. A read that fails adds the value to the next
-/// fetch from disk. Adds its length to `bytes`, and stops prefetching at `max_bytes`.
-fn prefetch(store: &Store, record: &Version, bytes: &mut usize, max_bytes: usize) -> VisitAction {
-    let _requested = store.value(&record.value);
-    *bytes = bytes.saturating_add(record.value.len());
-    if *bytes < max_bytes { VisitAction::Prefetch } else { VisitAction::Retry }
-}
-
-/// Converts a record to a `KeyValue` for the response, omitting the value for a keys-only
-/// request.
-fn response_kv(store: &Store, request: &RangeRequest, record: &Version) -> Result<KeyValue> {
-    if request.keys_only { Ok(store.without_value(record)) } else { store.key_value(record) }
-}
-
-fn sort_key(store: &Store, record: &Version, target: SortTarget) -> Result<SortKey> {
-    Ok(match target {
+/// The number by which a version is sorted, or `None` in a sort by value.
+fn sort_number(store: &Store, mark: KeyRevision, target: SortTarget) -> Option<i64> {
+    match target {
         SortTarget::Key => unreachable!("key order needs no sorting"),
-        SortTarget::Version => SortKey::Number(store.log.meta(record).version),
-        SortTarget::Create => SortKey::Number(store.log.meta(record).create_revision),
-        SortTarget::Mod => SortKey::Number(record.main),
-        SortTarget::Value => SortKey::Value(store.value(&record.value)?),
-    })
-}
-
-/// Requests the values of the next chunk of sorted keys, so that they are fetched together.
-fn prefetch_candidates(store: &Store, candidates: &[Candidate], max_keys: usize, max_bytes: usize) {
-    let mut bytes = 0;
-    for next in candidates.iter().take(max_keys) {
-        let (main, sub) = next.revision;
-        if let Some(record) = store.log.find(main, sub)
-            && prefetch(store, record, &mut bytes, max_bytes) != VisitAction::Prefetch
-        {
-            break;
-        }
+        SortTarget::Version => Some(store.log.meta(store.record(mark)).version),
+        SortTarget::Create => Some(created(store, mark)),
+        SortTarget::Mod => Some(mark.main),
+        SortTarget::Value => None,
     }
 }

@@ -8,9 +8,10 @@ use crate::mvcc::change::{Change, RangeResult};
 use crate::mvcc::compare::Compares;
 use crate::mvcc::memory::ResponseSize;
 use crate::mvcc::pins::Pin;
-use crate::mvcc::range::{CreationOrder, RangeCursor, requested_point};
+use crate::mvcc::range::{CHUNK_BYTES, CreationOrder, RangeCursor, requested_point};
 use crate::mvcc::revision::Point;
 use crate::mvcc::store::Store;
+use crate::mvcc::value_reads::FoundKeys;
 use crate::work::BYTES_PER_KEY;
 use detcd_env::Threshold;
 use detcd_proto::etcdserverpb::range_request::SortTarget;
@@ -29,8 +30,6 @@ use std::vec::IntoIter;
 /// The cost charged for opening a range, as a number of visited keys. It covers correcting the
 /// range's key count for the changes made since its revision.
 const OPEN_KEYS: Threshold = Threshold::new("response/open-keys", 256, 1);
-/// The approximate maximum bytes of keys and values in one read from the store.
-const CHUNK_BYTES: Threshold = Threshold::new("response/chunk-bytes", 1 << 20, 64);
 
 /// One part of a response, in the order in which the request was executed.
 #[derive(Debug)]
@@ -119,13 +118,6 @@ impl PendingCompares {
     }
 }
 
-/// A range that is being read, with the keys read so far.
-#[derive(Debug)]
-struct OpenRange {
-    cursor: RangeCursor,
-    kvs: Vec<KeyValue>,
-}
-
 /// A response that is being read.
 #[derive(Debug)]
 pub struct PendingResponse {
@@ -140,9 +132,9 @@ pub struct PendingResponse {
     /// The responses of the transactions around the current part, the outermost first.
     frames: Vec<Frame>,
     /// The range that is being read, if the current part is one.
-    reading: Option<Box<OpenRange>>,
-    /// The previous values read so far, if the current part is a deletion.
-    prev_kvs: Vec<KeyValue>,
+    reading: Option<Box<RangeCursor>>,
+    /// The previous versions found so far, if the current part is a deletion that returns them.
+    prev_kvs: Option<Box<FoundKeys>>,
     pin: Option<Pin>,
     creation_orders: Vec<CreationOrder>,
     size: ResponseSize,
@@ -166,7 +158,7 @@ impl PendingResponse {
             changes,
             frames: Vec::new(),
             reading: None,
-            prev_kvs: Vec::new(),
+            prev_kvs: None,
             pin: None,
             creation_orders: Vec::new(),
             size: ResponseSize::default(),
@@ -272,10 +264,16 @@ impl PendingResponse {
         self.is_measuring = true;
     }
 
-    /// The size of what was read so far.
+    /// The size of what was found so far, including the values that have yet to be read.
     pub fn size(&self) -> ResponseSize {
-        let unsorted = self.reading.as_ref().map_or(0, |reading| reading.cursor.unsorted_bytes());
-        ResponseSize { bytes: self.size.bytes + unsorted, ..self.size }
+        let mut size = self.size;
+        if let Some(cursor) = &self.reading {
+            size += cursor.size();
+        }
+        if let Some(found) = &self.prev_kvs {
+            size += found.size();
+        }
+        size
     }
 
     /// Takes the keys that range scans have collected in creation order, for `Store::cache_queue`
@@ -356,26 +354,54 @@ impl PendingResponse {
             Part::Delete { revision, ref changes, prev_kvs } => {
                 let changes = changes.clone();
                 let deleted = i64::try_from(changes.len()).expect("changes fit into memory");
-                while prev_kvs && self.prev_kvs.len() < changes.len() {
-                    if *budget == 0 {
-                        return Ok(None);
-                    }
-                    let change = changes.start + self.prev_kvs.len();
-                    let prev = self.prev(store, change, budget).inspect_err(|_| {
-                        prefetch_previous(store, &self.changes[change..changes.end]);
-                    })?;
-                    self.prev_kvs.push(prev.expect("a deletion ends a version"));
-                    *budget = budget.saturating_sub(1);
+                if prev_kvs && !self.read_deleted(store, changes, budget)? {
+                    return Ok(None);
                 }
 
                 let header = header(revision);
-                let prev_kvs = std::mem::take(&mut self.prev_kvs);
+                let prev_kvs = self.prev_kvs.take().map_or(Vec::new(), |mut found| {
+                    self.size += found.size();
+                    found.take()
+                });
                 let response = DeleteRangeResponse { header, deleted, prev_kvs };
                 Ok(Some(Response::ResponseDeleteRange(response)))
             }
             Part::Range { .. } if self.is_measuring => self.measure_range(store, budget),
             Part::Range { .. } => self.read_range(store, budget),
         }
+    }
+
+    /// Continues to read the versions that a deletion has ended into `prev_kvs`. Returns false if
+    /// the budget runs out first.
+    fn read_deleted(
+        &mut self,
+        store: &Store,
+        changes: Range<usize>,
+        budget: &mut usize,
+    ) -> Result<bool> {
+        let changes = &self.changes[changes];
+        let found = self.prev_kvs.get_or_insert_default();
+        for change in &changes[found.size().keys..] {
+            if *budget == 0 {
+                return Ok(false);
+            }
+
+            let bytes_before = found.size().bytes;
+            if change.prev_is_cold {
+                store.check_prev_not_swept(change)?;
+                let record = store.record_before(change).expect("a deletion ends a version");
+                found.push_record(store, record);
+            } else {
+                found.push(change.prev.clone().expect("a deletion ends a version"));
+            }
+            let bytes = found.size().bytes - bytes_before;
+            *budget = budget.saturating_sub((bytes / BYTES_PER_KEY).max(1));
+        }
+
+        if !found.is_complete() {
+            store.check_prev_not_swept(&changes[0])?;
+        }
+        found.read_values(store, budget)
     }
 
     /// The version that the change with this index replaced, with its value.
@@ -405,36 +431,24 @@ impl PendingResponse {
             return Ok(Some(Response::ResponseRange(RangeResponse { header, kvs, more, count })));
         }
 
-        let reading = self.reading.get_or_insert_with(|| {
+        let cursor = self.reading.get_or_insert_with(|| {
             // Reading at an earlier point has an extra cost, because the key count must be adjusted
             // for later changes.
             let cost = if *point == store.uncommitted_point() { 0 } else { OPEN_KEYS.get() };
             // Keep at least one key of budget, so that this call makes progress.
             *budget = budget.saturating_sub(cost).max(1);
-            Box::new(OpenRange { cursor: store.open_range_at(request, *point), kvs: Vec::new() })
+            Box::new(store.open_range_at(request, *point))
         });
-
-        let OpenRange { cursor, kvs } = &mut **reading;
-        while *budget > 0 {
-            let visited = cursor.visited;
-            let unsorted_bytes = cursor.unsorted_bytes();
-            let Some(mut chunk) = store.next_chunk(cursor, *budget, CHUNK_BYTES.get())? else {
-                self.creation_orders.extend(cursor.take_creation_orders());
-                let kvs = std::mem::take(kvs);
-                let response =
-                    RangeResponse { header, kvs, more: cursor.more, count: cursor.count };
-                self.reading = None;
-                return Ok(Some(Response::ResponseRange(response)));
-            };
-
-            // Charge the budget for the keys visited, the keys returned and the bytes buffered for
-            // sorting.
-            let sorting = cursor.unsorted_bytes().saturating_sub(unsorted_bytes) / BYTES_PER_KEY;
-            *budget = budget.saturating_sub(cursor.visited - visited + chunk.len() + sorting);
-            charge(&mut self.size, &chunk, budget);
-            if kvs.is_empty() { *kvs = chunk } else { kvs.append(&mut chunk) }
+        if !store.resume_range(cursor, budget)? {
+            return Ok(None);
         }
-        Ok(None)
+
+        self.size += cursor.size();
+        self.creation_orders.extend(cursor.take_creation_orders());
+        let kvs = cursor.take_keys();
+        let response = RangeResponse { header, kvs, more: cursor.more, count: cursor.count };
+        self.reading = None;
+        Ok(Some(Response::ResponseRange(response)))
     }
 
     /// Like `read_range`, but only adds to `size`, and returns an empty response.
@@ -442,7 +456,7 @@ impl PendingResponse {
         let Some(Part::Range { request, point, .. }) = self.parts.as_slice().first() else {
             unreachable!("the caller matched the part")
         };
-        let reading = self.reading.get_or_insert_with(|| {
+        let cursor = self.reading.get_or_insert_with(|| {
             let mut keys = RangeRequest { keys_only: true, ..request.clone() };
             // Sorting would take memory, and without a limit it does not change the size. Sorting
             // by value would read the values, so the size in key order serves as an estimate.
@@ -450,10 +464,9 @@ impl PendingResponse {
                 keys.set_sort_target(SortTarget::Key);
             }
             *budget = budget.saturating_sub(OPEN_KEYS.get()).max(1);
-            Box::new(OpenRange { cursor: store.open_range_at(&keys, *point), kvs: Vec::new() })
+            Box::new(store.open_range_at(&keys, *point))
         });
 
-        let cursor = &mut reading.cursor;
         while *budget > 0 {
             let visited = cursor.visited;
             let Some(keys) = store.next_chunk(cursor, *budget, CHUNK_BYTES.get())? else {
@@ -467,19 +480,6 @@ impl PendingResponse {
             self.size += ResponseSize::of(&keys);
         }
         Ok(None)
-    }
-}
-
-/// Prefetches the previous values of the upcoming changes, so that on-disk values are fetched in
-/// one batch.
-fn prefetch_previous(store: &Store, changes: &[Change]) {
-    let mut bytes = 0;
-    for change in changes.iter().take(OPEN_KEYS.get()) {
-        let _requested = store.read_prev(change);
-        bytes += store.cold_prev_bytes(change);
-        if bytes >= CHUNK_BYTES.get() {
-            break;
-        }
     }
 }
 

@@ -14,7 +14,7 @@ pub(super) enum SortKey {
 pub(super) struct Candidate {
     key: SortKey,
     /// The position in key order. Records with equal sort keys are returned in key order.
-    position: u64,
+    position: usize,
     pub(super) revision: (i64, u32),
 }
 
@@ -23,6 +23,14 @@ impl Candidate {
         match &self.key {
             SortKey::Number(_) => size_of::<Candidate>(),
             SortKey::Value(value) => size_of::<Candidate>() + value.len(),
+        }
+    }
+
+    /// The record's value, if it was read for sorting.
+    pub(super) fn into_value(self) -> Option<Bytes> {
+        match self.key {
+            SortKey::Number(_) => None,
+            SortKey::Value(value) => Some(value),
         }
     }
 
@@ -37,7 +45,7 @@ impl Candidate {
 pub(super) struct Sorter {
     limit: usize,
     descending: bool,
-    candidate_count: u64,
+    candidate_count: usize,
     candidates: Vec<Candidate>,
     /// The memory used by `candidates`, in bytes.
     bytes: usize,
@@ -52,13 +60,9 @@ impl Sorter {
         self.bytes
     }
 
-    /// The number of records offered.
-    pub(super) fn candidate_count(&self) -> u64 {
-        self.candidate_count
-    }
-
-    pub(super) fn offer(&mut self, key: SortKey, revision: (i64, u32)) {
-        let candidate = Candidate { key, position: self.candidate_count, revision };
+    /// Adds a record, in any order. `position` is its position in key order.
+    pub(super) fn offer(&mut self, key: SortKey, position: usize, revision: (i64, u32)) {
+        let candidate = Candidate { key, position, revision };
         self.bytes += candidate.bytes();
         self.candidates.push(candidate);
         self.candidate_count += 1;
@@ -86,7 +90,7 @@ impl Sorter {
         self.truncate_to_limit();
         let descending = self.descending;
         self.candidates.sort_unstable_by(|left, right| order(left, right, descending));
-        let more = self.candidate_count > self.candidates.len() as u64;
+        let more = self.candidate_count > self.candidates.len();
         (self.candidates, more)
     }
 }

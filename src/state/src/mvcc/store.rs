@@ -6,6 +6,7 @@ use crate::mvcc::hash_cursor::CompactionHashes;
 use crate::mvcc::index::Index;
 use crate::mvcc::key_index::{KeyId, KeyRevision, Keys};
 use crate::mvcc::log::{RevisionLog, Version};
+use crate::mvcc::next_pages::NextPages;
 use crate::mvcc::pins::Pins;
 use crate::mvcc::queue::Queues;
 use crate::mvcc::record::{ColdValues, Swept, Value};
@@ -44,6 +45,7 @@ pub struct Store {
     pub(super) keys: Keys,
     pub(super) index: Index,
     pub(super) queues: Queues,
+    pub(super) next_pages: NextPages,
     pub(super) revision: i64,
     /// The number of changes made by the in-progress transaction.
     pub(super) unfinished: u32,
@@ -91,6 +93,7 @@ impl Store {
             keys: Keys::default(),
             index: Index::default(),
             queues: Queues::default(),
+            next_pages: NextPages::default(),
             revision: 1,
             unfinished: 0,
             changes_lease_keys: false,
@@ -198,8 +201,14 @@ impl Store {
     /// Reads the version that a change replaced, with its value. The revision before it must
     /// not be compacted, or the caller must have pinned it.
     pub(super) fn read_prev(&self, change: &Change) -> Result<Option<KeyValue>> {
-        self.check_not_swept(Point { main: change.kv.mod_revision, sub: 0 })?;
+        self.check_prev_not_swept(change)?;
         self.record_before(change).map(|record| self.key_value(record)).transpose()
+    }
+
+    /// Fails with `Compacted` if the sweep may have removed a version that was replaced in the
+    /// revision of `change`.
+    pub(super) fn check_prev_not_swept(&self, change: &Change) -> Result<()> {
+        self.check_not_swept(Point { main: change.kv.mod_revision, sub: 0 })
     }
 
     /// The bytes that `fill_prev` would read for a change.
@@ -211,7 +220,7 @@ impl Store {
     }
 
     /// The record that a change replaced or deleted.
-    fn record_before(&self, change: &Change) -> Option<&Version> {
+    pub(super) fn record_before(&self, change: &Change) -> Option<&Version> {
         let sub = u32::try_from(change.sub).expect("a transaction fits into memory");
         let point = Point { main: change.kv.mod_revision, sub };
         let id = self.index.get(&self.keys, &change.kv.key);
@@ -220,11 +229,12 @@ impl Store {
 
     /// The record of key `id` that a reader at `point` sees.
     pub(super) fn visible_at(&self, id: KeyId, point: Point) -> Option<&Version> {
-        let mark = self.keys.entry(id).before(point.main, point.sub)?;
-        if mark.tombstone {
-            return None;
-        }
-        Some(self.record(mark))
+        self.revision_at(id, point).map(|mark| self.record(mark))
+    }
+
+    /// The revision of key `id` that a reader at `point` sees. It is cheaper than the record.
+    pub(super) fn revision_at(&self, id: KeyId, point: Point) -> Option<KeyRevision> {
+        self.keys.entry(id).before(point.main, point.sub).filter(|mark| !mark.tombstone)
     }
 
     /// The record for one revision of a key.

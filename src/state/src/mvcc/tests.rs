@@ -1,5 +1,6 @@
 //! Small tests of the store that need no script.
 
+use crate::mvcc::history::HistoryQuery;
 use crate::mvcc::record::{ColdValues, Location};
 use crate::mvcc::response::PendingResponse;
 use crate::mvcc::revision::Revision;
@@ -55,8 +56,8 @@ fn compaction_removes_all_records_of_a_deleted_key() {
     while store.compact_step(1) {}
 
     assert_eq!(store.record_count(), 2);
-    assert_eq!(store.history(3, 10, 1000).unwrap().revisions[0].1[0].prev, None);
-    assert!(store.history(3, 10, 1000).unwrap().revisions[0].1[0].deleted);
+    assert_eq!(store.history(HistoryQuery::all(3, 10), 1000).unwrap().revisions[0].1[0].prev, None);
+    assert!(store.history(HistoryQuery::all(3, 10), 1000).unwrap().revisions[0].1[0].deleted);
 
     // The next compaction removes the tombstone too, which leaves only "l".
     store.compact(4).unwrap();
@@ -215,7 +216,7 @@ fn corrupt_value_blocks_the_response_but_not_the_write() {
     assert_eq!(whole.revision(), corrupt.revision());
     assert_eq!(whole.state_hash(), corrupt.state_hash());
     assert_eq!(corrupt.range(&range), Err(Error::Unreadable));
-    assert!(corrupt.history(2, 10, 1000).is_err(), "the first revision can't be read");
+    assert!(corrupt.history(HistoryQuery::all(2, 10), 1000).is_err());
 
     // The last two responses are those of the corrupt store. They can't be completed yet.
     let mut late = responses.split_off(2);

@@ -208,7 +208,7 @@ impl Store {
         let mut budget = usize::MAX;
         let written = self.resume_write(&mut transaction, lease_exists, &mut budget)?;
         let Written { changes, mut response, .. } = written.expect("budget is unlimited");
-        response.resume_read(self, &mut budget)?;
+        while !response.resume_read(self, &mut budget.clone())? {}
         Ok((changes, response.finish()))
     }
 

@@ -1,10 +1,10 @@
 //! Checks that the work of each hub operation is bounded, or linear in the number of watchers.
 
-use super::history::{History, Revision};
+use super::history::{History, Revisions};
 use super::model::ModelStore;
 use super::stream::Outgoing;
 use super::{Hub, HubOptions, StepBudget, StreamId};
-use crate::mvcc::Change;
+use crate::mvcc::{Change, HistoryQuery};
 use bytes::Bytes;
 use detcd_proto::Result;
 use detcd_proto::etcdserverpb::WatchCreateRequest;
@@ -250,9 +250,9 @@ impl History for ColdHistory {
         self.store.compact_revision()
     }
 
-    fn history(&self, from: i64, to: i64, max_changes: usize) -> Result<Vec<Revision>> {
-        let mut revisions = self.store.history(from, to, max_changes)?;
-        for revision in &mut revisions {
+    fn history(&self, query: HistoryQuery) -> Result<Revisions> {
+        let mut revisions = self.store.history(query)?;
+        for revision in &mut revisions.selected {
             for change in Arc::make_mut(&mut revision.changes) {
                 change.prev_is_cold = true;
             }

@@ -1,12 +1,13 @@
 //! Catches up lagging watchers from history, in bounded steps.
 
-use super::history::{History, READ_BYTES_MAX, Revision};
+use super::history::{History, READ_BYTES_MAX, Revision, Revisions};
 use super::hub::Hub;
+use super::interest::Interest;
 use super::matches::Matches;
 use super::ranges::{RangeIndex, Slot};
 use super::stream::Outgoing;
 use super::watcher::{Hits, Watcher, WatcherState};
-use crate::mvcc::Change;
+use crate::mvcc::{Change, HistoryQuery};
 use detcd_env::Threshold;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +24,8 @@ const STEP_ITEMS: Threshold = Threshold::new("catch-up/step-items", 4096, 1);
 /// Limits for one call of `Hub::catch_up`.
 #[derive(Clone, Copy, Debug)]
 pub struct StepBudget {
-    /// The maximum number of changes to read from history.
+    /// The maximum number of changes to read from history. Changes that no watcher needs are
+    /// skipped, and count much less.
     pub changes: usize,
     /// The maximum number of items to queue, where an item is one revision's events for one
     /// watcher. The current revision is always completed, even if that exceeds the limit.
@@ -62,7 +64,7 @@ impl Hub {
     ///
     /// The steps alternate between the watcher that is farthest behind and the one that is least
     /// behind, so that neither has to wait while the other reads a million revisions. Other
-    /// watchers join a step if it contains their next revision.
+    /// watchers join a step if their next revision is near its start.
     ///
     /// If a value can't be read now, the call returns false, and the caller must retry later.
     pub fn catch_up<H: History + ?Sized>(&mut self, history: &H, budget: StepBudget) -> bool {
@@ -80,11 +82,12 @@ impl Hub {
         let Some(&(from, _)) = pick else { return false };
         assert!(from <= self.revision, "behind at {from}, published {}", self.revision);
 
-        let revisions = history.history(from, self.revision, budget.changes);
-        let Ok(mut revisions) = revisions else { return false };
-        // The step covers the revisions up to `last`. If history has none, it covers all the rest.
-        let last = revisions.last().map_or(self.revision, |revision| revision.main);
-        let mut slots_in_step = self.take_watchers(from, last);
+        let (nearby, to) = self.watchers_near(from, budget.changes);
+        let interest = Interest::of(nearby.iter().map(|(_, slot)| self.watcher(*slot)));
+        let select = &|key: &[u8], is_delete| interest.select(key, is_delete);
+        let read = history.history(HistoryQuery { from, to, max_changes: budget.changes, select });
+        let Ok(Revisions { selected: mut revisions, last }) = read else { return false };
+        let mut slots_in_step = self.take_watchers(&nearby, last);
 
         // A revision with many previous values on disk is returned alone, without those values.
         if let [only] = &mut revisions[..]
@@ -126,15 +129,25 @@ impl Hub {
         false
     }
 
-    /// Selects the watchers for a step over the revisions `from..=last`, and takes them out of
-    /// `behind`.
-    fn take_watchers(&mut self, from: i64, last: i64) -> Vec<Slot> {
-        let within = self.behind.range((from, 0)..=(last, Slot::MAX));
-        let taken: Vec<(i64, Slot)> = within.take(STEP_WATCHERS_MAX.get()).copied().collect();
-        for &(next, slot) in &taken {
-            self.behind.remove(&(next, slot));
+    /// The entries of `behind` that may join a step of about `changes` changes from `from` on, and
+    /// the last revision that the step may cover.
+    fn watchers_near(&self, from: i64, changes: usize) -> (Vec<(i64, Slot)>, i64) {
+        let end = from.saturating_add_unsigned(changes.max(1) as u64);
+        let nearby = self.behind.range((from, 0)..(end, 0)).take(STEP_WATCHERS_MAX.get());
+
+        // A step that skips changes can cover many revisions. It ends where the next watcher
+        // waits, so that they share the following steps.
+        let to = self.next_behind(end).map_or(self.revision, |next| next - 1);
+        (nearby.copied().collect(), to)
+    }
+
+    /// Takes the `nearby` watchers that need a revision up to `last` out of `behind`.
+    fn take_watchers(&mut self, nearby: &[(i64, Slot)], last: i64) -> Vec<Slot> {
+        let taken = &nearby[..nearby.partition_point(|(next, _)| *next <= last)];
+        for entry in taken {
+            self.behind.remove(entry);
         }
-        taken.into_iter().map(|(_, slot)| slot).collect()
+        taken.iter().map(|(_, slot)| *slot).collect()
     }
 
     /// Indexes the watchers of a step. The hub's own index would also return all synced watchers.

@@ -1,7 +1,6 @@
 //! Reads older events, for watchers that start in the past or have fallen behind.
 
-use crate::mvcc::change::Change;
-use crate::mvcc::store::Store;
+use crate::mvcc::{Change, HistoryQuery, Store};
 use detcd_env::Threshold;
 use detcd_proto::Result;
 use std::sync::Arc;
@@ -10,7 +9,7 @@ use std::sync::Arc;
 pub(super) const READ_BYTES_MAX: Threshold =
     Threshold::new("history/stretch-bytes-max", 4 << 20, 64);
 
-/// All changes of one revision, in the order in which they were made.
+/// The changes of one revision, in the order in which they were made.
 #[derive(Clone, Debug)]
 pub struct Revision {
     /// The main revision.
@@ -19,21 +18,29 @@ pub struct Revision {
     pub changes: Arc<Vec<Change>>,
 }
 
+/// The result of one history read.
+#[derive(Clone, Debug)]
+pub struct Revisions {
+    /// The revisions that have selected changes, in order.
+    pub selected: Vec<Revision>,
+    /// The last revision that was read, which is at least the first one of the query.
+    pub last: i64,
+}
+
 /// The history of a store.
 pub trait History {
     /// The lowest revision that can still be watched.
     fn compact_revision(&self) -> i64;
 
-    /// The complete revisions from `from` to `to`, in order. Returns about `max_changes` changes,
-    /// and at least one revision if there is any.
+    /// Reads complete revisions, and returns the changes that `query` selects.
     ///
     /// A small request can delete gigabytes, so a revision with too many previous values on disk is
     /// returned alone and without them. Its changes have `prev_is_cold` set.
     ///
     /// # Errors
     ///
-    /// Returns `Unreadable` if a value in the first revision can't currently be read.
-    fn history(&self, from: i64, to: i64, max_changes: usize) -> Result<Vec<Revision>>;
+    /// Returns `Unreadable` if a selected value in the first revision can't currently be read.
+    fn history(&self, query: HistoryQuery) -> Result<Revisions>;
 
     /// The length of a change's previous value, if it has not been loaded.
     fn missing_bytes(&self, _change: &Change) -> usize {
@@ -55,33 +62,29 @@ impl History for Store {
         Store::compact_revision(self)
     }
 
-    fn history(&self, from: i64, to: i64, max_changes: usize) -> Result<Vec<Revision>> {
-        let chunk = Store::history(self, from, max_changes, READ_BYTES_MAX.get())?;
-        let mut revisions = Vec::with_capacity(chunk.revisions.len());
+    fn history(&self, query: HistoryQuery) -> Result<Revisions> {
+        let chunk = Store::history(self, query, READ_BYTES_MAX.get())?;
+        let mut selected = Vec::with_capacity(chunk.revisions.len());
         let mut prev_bytes = 0;
         for (main, mut changes) in chunk.revisions {
-            if main > to {
-                break;
-            }
-
             prev_bytes += changes.iter().map(|change| self.cold_prev_bytes(change)).sum::<usize>();
             // Stop before reading too much from disk. If the first revision alone is too large,
             // return it without its previous values.
             if prev_bytes > READ_BYTES_MAX.get() {
-                if revisions.is_empty() {
-                    revisions.push(Revision { main, changes: Arc::new(changes) });
+                if !selected.is_empty() {
+                    return Ok(Revisions { selected, last: main - 1 });
                 }
-                break;
+                selected.push(Revision { main, changes: Arc::new(changes) });
+                return Ok(Revisions { selected, last: main });
             }
 
-            let filled = changes.iter_mut().try_for_each(|change| self.fill_prev(change));
-            match filled {
-                Ok(()) => revisions.push(Revision { main, changes: Arc::new(changes) }),
-                Err(error) if revisions.is_empty() => return Err(error),
-                Err(_) => break,
+            match changes.iter_mut().try_for_each(|change| self.fill_prev(change)) {
+                Ok(()) => selected.push(Revision { main, changes: Arc::new(changes) }),
+                Err(error) if main == query.from => return Err(error),
+                Err(_) => return Ok(Revisions { selected, last: main - 1 }),
             }
         }
-        Ok(revisions)
+        Ok(Revisions { selected, last: chunk.next - 1 })
     }
 
     fn missing_bytes(&self, change: &Change) -> usize {

@@ -34,12 +34,13 @@
 //!   compacted.
 //! - Bookmarkable: a progress notification for R arrives after all events up to R.
 //!
-//! Start reading at `hub.rs`. `catch_up.rs` reads the history, `ranges.rs` finds the watchers for a
-//! key, and `matches.rs` those for a revision.
+//! Start reading at `hub.rs`. `catch_up.rs` reads the changes that `interest.rs` selects from the
+//! history. `ranges.rs` finds the watchers for a key, and `matches.rs` those for a revision.
 
 pub(crate) mod catch_up;
 pub(crate) mod history;
 pub(crate) mod hub;
+mod interest;
 mod invariants;
 mod matches;
 mod options;
@@ -60,7 +61,7 @@ mod properties;
 mod reference_model;
 
 pub use catch_up::StepBudget;
-pub use history::{History, Revision};
+pub use history::{History, Revision, Revisions};
 pub use hub::{Hub, HubStats, NO_WATCH_ID, StreamId};
 pub use options::HubOptions;
 pub use owner::{Owner, rejection};

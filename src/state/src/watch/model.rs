@@ -1,7 +1,7 @@
 //! A minimal store and a response formatter for watch tests.
 
-use super::history::{History, Revision};
-use crate::mvcc::change::Change;
+use super::history::{History, Revision, Revisions};
+use crate::mvcc::{Change, HistoryQuery, Selection};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::WatchResponse;
 use detcd_proto::mvccpb::{Event, KeyValue};
@@ -64,23 +64,35 @@ impl History for ModelStore {
         self.compacted
     }
 
-    fn history(
-        &self,
-        from: i64,
-        to: i64,
-        max_changes: usize,
-    ) -> detcd_proto::Result<Vec<Revision>> {
+    fn history(&self, query: HistoryQuery) -> detcd_proto::Result<Revisions> {
+        let HistoryQuery { from, to, max_changes, select } = query;
         assert!(from >= self.compacted, "asked for {from}, compacted at {}", self.compacted);
         assert!(to <= self.revision(), "asked for the future");
-        let mut found = Vec::new();
-        let mut changes = 0;
-        for revision in &self.past {
-            if revision.main >= from && revision.main <= to && changes < max_changes {
-                changes += revision.changes.len();
-                found.push(revision.clone());
+
+        let mut selected = Vec::new();
+        let mut visited = 0;
+        for Revision { main, changes } in &self.past {
+            if !(from..=to).contains(main) {
+                continue;
+            }
+            if visited >= max_changes {
+                return Ok(Revisions { selected, last: main - 1 });
+            }
+            visited += changes.len();
+
+            let changes = changes.iter().cloned().filter_map(|change| {
+                match select(&change.kv.key, change.deleted) {
+                    Selection::Nothing => None,
+                    Selection::Change => Some(Change { prev: None, ..change }),
+                    Selection::ChangeAndPrev => Some(change),
+                }
+            });
+            let changes = Arc::new(Vec::from_iter(changes));
+            if !changes.is_empty() {
+                selected.push(Revision { main: *main, changes });
             }
         }
-        Ok(found)
+        Ok(Revisions { selected, last: to })
     }
 }
 
