@@ -351,6 +351,9 @@ pub struct DataFile {
     format: Format,
     meta: DataFileMeta,
     index: Vec<BlockEntry>,
+    /// The `plain_offset` of each block. Every value read searches them, and packing them saves
+    /// most of its CPU cache misses.
+    plain_offsets: Vec<u64>,
 }
 
 impl DataFile {
@@ -412,7 +415,8 @@ impl DataFile {
             live_bytes: bytes,
             fingerprint,
         };
-        Ok(DataFile { path, file, format, meta, index })
+        let plain_offsets = index.iter().map(|block| block.plain_offset).collect();
+        Ok(DataFile { path, file, format, meta, index, plain_offsets })
     }
 
     /// The description of this file for a manifest.
@@ -513,14 +517,14 @@ impl DataFile {
         if position.length == 0 {
             return None;
         }
-        let after = self.index.partition_point(|block| block.plain_offset <= position.offset);
+        let after = self.plain_offsets.partition_point(|offset| *offset <= position.offset);
         Some(after.checked_sub(1).unwrap_or_else(|| panic!("{position:?} is not in any block")))
     }
 
     /// Whether a non-empty value lies within a single block's records. Check this before using a
     /// position from another file, such as a hint file.
     pub fn contains(&self, position: ValuePosition) -> bool {
-        let after = self.index.partition_point(|block| block.plain_offset <= position.offset);
+        let after = self.plain_offsets.partition_point(|offset| *offset <= position.offset);
         self.index[..after].last().is_some_and(|block| {
             let end = position.offset.saturating_add(position.length.into());
             position.offset >= block.plain_offset + BLOCK_HEADER_BYTES as u64

@@ -240,6 +240,9 @@ struct Chunk {
     plain: BytesMut,
     /// The encoded blocks with their headers, ready to be written.
     sealed: BytesMut,
+    /// The output of the compressor. It is reused, because a fresh buffer for each large value
+    /// would have to be faulted in and zeroed.
+    compressed: Vec<u8>,
 }
 
 impl Chunk {
@@ -253,10 +256,10 @@ impl Chunk {
             let plain =
                 rest.split_off(..block.plain_length as usize).expect("the block was encoded");
             let tries = format == Format::Compressed && failures < FAILURES_MAX;
-            let compressed = if tries { compress(plain) } else { None };
+            let compressed = if tries { compress(plain, &mut self.compressed) } else { None };
             failures = if compressed.is_some() { 0 } else { failures + 1 };
 
-            let stored = compressed.as_deref().unwrap_or(plain);
+            let stored = compressed.unwrap_or(plain);
             block.offset = offset + self.sealed.len() as u64;
             block.length = length_u32(stored.len());
             block.crc = data_file::block_crc(id, block.offset, stored);
@@ -269,10 +272,12 @@ impl Chunk {
     }
 }
 
-/// Compresses a block, if that saves at least an eighth.
-fn compress(plain: &[u8]) -> Option<Vec<u8>> {
-    let compressed = lz4_flex::block::compress(plain);
-    if compressed.len() <= plain.len() / 8 * 7 { Some(compressed) } else { None }
+/// Compresses a block into `buffer`, if that saves at least an eighth.
+fn compress<'a>(plain: &[u8], buffer: &'a mut Vec<u8>) -> Option<&'a [u8]> {
+    let needed = lz4_flex::block::get_maximum_output_size(plain.len());
+    buffer.resize(needed.max(buffer.len()), 0);
+    let length = lz4_flex::block::compress_into(plain, buffer).expect("the buffer is large enough");
+    if length <= plain.len() / 8 * 7 { Some(&buffer[..length]) } else { None }
 }
 
 fn length_u32(length: usize) -> u32 {
