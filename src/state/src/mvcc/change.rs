@@ -9,16 +9,30 @@ pub struct Change {
     pub kv: KeyValue,
     /// The version that this change replaced or deleted, if there was one.
     pub prev: Option<KeyValue>,
-    /// The value of `prev` is on disk and was left empty, so that writes avoid unnecessary disk
-    /// reads. Call `Store::fill_prev` to load it.
-    pub prev_is_cold: bool,
+    /// Set if the value of `prev` is on disk and was left empty, so that writes avoid unnecessary
+    /// disk reads. Call `Store::fill_prev` to load it.
+    pub cold_prev: Option<ColdValue>,
     /// True for a delete.
     pub deleted: bool,
     /// The position of this change among those of its revision.
     pub sub: i64,
 }
 
+/// Identifies a value on disk, together with the `mod_revision` of its `KeyValue`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ColdValue {
+    /// The position of its record among the changes of that revision.
+    pub sub: u32,
+    /// In bytes.
+    pub len: u32,
+}
+
 impl Change {
+    /// The length of the previous value, if it has yet to be read.
+    pub(crate) fn cold_prev_bytes(&self) -> usize {
+        self.cold_prev.map_or(0, |cold| cold.len as usize)
+    }
+
     /// The lease that the key was attached to before this change; 0 for none.
     pub(crate) fn prev_lease(&self) -> i64 {
         self.prev.as_ref().map_or(0, |prev| prev.lease)

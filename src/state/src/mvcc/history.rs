@@ -1,6 +1,6 @@
 //! Reads the changes since a revision, for watchers that are catching up.
 
-use crate::mvcc::change::{Change, HistoryChunk};
+use crate::mvcc::change::{Change, ColdValue, HistoryChunk};
 use crate::mvcc::log::Version;
 use crate::mvcc::store::Store;
 use detcd_env::Threshold;
@@ -99,8 +99,8 @@ impl Store {
     /// Rebuilds the change that wrote a record.
     fn change(&self, record: &Version, selection: Selection) -> Result<Change> {
         let needs_prev = selection == Selection::ChangeAndPrev;
-        let (prev, prev_is_cold) =
-            if needs_prev { self.previous_version(record) } else { (None, false) };
+        let (prev, cold_prev) =
+            if needs_prev { self.previous_version(record) } else { (None, None) };
         let kv = if record.tombstone() {
             let key = self.keys.bytes(record.key);
             KeyValue { key, mod_revision: record.main, ..KeyValue::default() }
@@ -108,18 +108,18 @@ impl Store {
             self.key_value(record)?
         };
         let sub = i64::from(record.sub);
-        Ok(Change { kv, prev, prev_is_cold, deleted: record.tombstone(), sub })
+        Ok(Change { kv, prev, cold_prev, deleted: record.tombstone(), sub })
     }
 
     /// The version that a record replaced, unless it is compacted. See `as_prev` for the result.
-    fn previous_version(&self, record: &Version) -> (Option<KeyValue>, bool) {
+    fn previous_version(&self, record: &Version) -> (Option<KeyValue>, Option<ColdValue>) {
         // The previous version is visible only at compacted revisions. Hide it even if the sweep
         // has not removed it yet, so that all members respond alike.
         if record.main <= self.compacted {
-            return (None, false);
+            return (None, None);
         }
         let Some(mark) = self.keys.entry(record.key).before(record.main, record.sub) else {
-            return (None, false);
+            return (None, None);
         };
         self.as_prev(self.record(mark))
     }

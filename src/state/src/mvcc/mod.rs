@@ -93,7 +93,7 @@ mod values;
 #[cfg(test)]
 mod work_tests;
 
-pub use change::{Change, HistoryChunk, RangeResult};
+pub use change::{Change, ColdValue, HistoryChunk, RangeResult};
 pub use export::Export;
 pub use hash_cursor::{HashCursor, HashResult};
 pub use history::{HistoryQuery, Selection};

@@ -620,11 +620,12 @@ impl RangeCursor {
     fn add_to_response(&mut self, store: &Store, record: &Version, value: Option<Bytes>) {
         self.value_bytes += record.value.len();
         if self.request.keys_only {
-            self.found.push(store.without_value(record));
+            self.found.push(store.without_value(record), None);
         } else if let Some(value) = value {
-            self.found.push(KeyValue { value, ..store.without_value(record) });
+            self.found.push(KeyValue { value, ..store.without_value(record) }, None);
         } else {
-            self.found.push_record(store, record);
+            let (kv, cold) = store.with_resident_value(record);
+            self.found.push(kv, cold);
         }
     }
 
@@ -656,7 +657,7 @@ impl RangeCursor {
                 Some(number) => {
                     sorter.offer(SortKey::Number(number), cursor.selected, (mark.main, mark.sub));
                 }
-                None => unread.push(store.record(mark), cursor.selected),
+                None => unread.push((mark.main, mark.sub), cursor.selected),
             }
             cursor.selected += 1;
             ControlFlow::Continue(())

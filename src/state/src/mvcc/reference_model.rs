@@ -165,7 +165,7 @@ impl Model {
             let kv = event.kv.clone().unwrap();
             let prev = event.prev_kv.clone();
             self.entries.push(Entry { sub, kv: kv.clone() });
-            changes.push(Change { deleted: kv.version == 0, kv, prev, prev_is_cold: false, sub });
+            changes.push(Change { deleted: kv.version == 0, kv, prev, cold_prev: None, sub });
         }
 
         self.revision = self.keys.revision();
@@ -252,7 +252,7 @@ impl Model {
             let change = Change {
                 kv: entry.kv.clone(),
                 prev,
-                prev_is_cold: false,
+                cold_prev: None,
                 deleted: entry.kv.version == 0,
                 sub: entry.sub,
             };

@@ -387,13 +387,7 @@ impl PendingResponse {
             }
 
             let bytes_before = found.size().bytes;
-            if change.prev_is_cold {
-                store.check_prev_not_swept(change)?;
-                let record = store.record_before(change).expect("a deletion ends a version");
-                found.push_record(store, record);
-            } else {
-                found.push(change.prev.clone().expect("a deletion ends a version"));
-            }
+            found.push(change.prev.clone().expect("a deletion ends a version"), change.cold_prev);
             let bytes = found.size().bytes - bytes_before;
             *budget = budget.saturating_sub((bytes / BYTES_PER_KEY).max(1));
         }
@@ -412,7 +406,7 @@ impl PendingResponse {
         budget: &mut usize,
     ) -> Result<Option<KeyValue>> {
         let change = &self.changes[change];
-        let prev = if change.prev_is_cold { store.read_prev(change)? } else { change.prev.clone() };
+        let prev = store.read_prev(change)?;
         charge(&mut self.size, prev.as_slice(), budget);
         Ok(prev)
     }

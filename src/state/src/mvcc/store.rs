@@ -1,6 +1,6 @@
 //! `Store`: every version of every key since the last compaction. Values are in memory or on disk.
 
-use crate::mvcc::change::Change;
+use crate::mvcc::change::{Change, ColdValue};
 use crate::mvcc::digest::of_record;
 use crate::mvcc::hash_cursor::CompactionHashes;
 use crate::mvcc::index::Index;
@@ -190,10 +190,10 @@ impl Store {
     /// # Errors
     /// `Unreadable` when the value lies in a corrupt part of the disk.
     pub(crate) fn fill_prev(&self, change: &mut Change) -> Result<()> {
-        if change.prev_is_cold {
+        if change.cold_prev.is_some() {
             let is_compacted = change.kv.mod_revision <= self.compacted;
             change.prev = if is_compacted { None } else { self.read_prev(change)? };
-            change.prev_is_cold = false;
+            change.cold_prev = None;
         }
         Ok(())
     }
@@ -201,30 +201,19 @@ impl Store {
     /// Reads the version that a change replaced, with its value. The revision before it must
     /// not be compacted, or the caller must have pinned it.
     pub(super) fn read_prev(&self, change: &Change) -> Result<Option<KeyValue>> {
-        self.check_prev_not_swept(change)?;
-        self.record_before(change).map(|record| self.key_value(record)).transpose()
+        let mut prev = change.prev.clone();
+        if let (Some(prev), Some(ColdValue { sub, .. })) = (&mut prev, change.cold_prev) {
+            self.check_prev_not_swept(change)?;
+            let record = self.log.find(prev.mod_revision, sub).expect("the record is not swept");
+            prev.value = self.value(&record.value)?;
+        }
+        Ok(prev)
     }
 
     /// Fails with `Compacted` if the sweep may have removed a version that was replaced in the
     /// revision of `change`.
     pub(super) fn check_prev_not_swept(&self, change: &Change) -> Result<()> {
         self.check_not_swept(Point { main: change.kv.mod_revision, sub: 0 })
-    }
-
-    /// The bytes that `fill_prev` would read for a change.
-    pub(crate) fn cold_prev_bytes(&self, change: &Change) -> usize {
-        if !change.prev_is_cold {
-            return 0;
-        }
-        self.record_before(change).map_or(0, |record| record.value.len())
-    }
-
-    /// The record that a change replaced or deleted.
-    pub(super) fn record_before(&self, change: &Change) -> Option<&Version> {
-        let sub = u32::try_from(change.sub).expect("a transaction fits into memory");
-        let point = Point { main: change.kv.mod_revision, sub };
-        let id = self.index.get(&self.keys, &change.kv.key);
-        id.and_then(|id| self.visible_at(id, point))
     }
 
     /// The record of key `id` that a reader at `point` sees.
@@ -274,19 +263,22 @@ impl Store {
         }
     }
 
-    /// Converts a record to the `(prev, prev_is_cold)` fields of the change that supersedes it.
+    /// Converts a record to the `(prev, cold_prev)` fields of the change that supersedes it.
     /// Never reads from disk, so a cold value is left empty.
-    pub(super) fn as_prev(&self, record: &Version) -> (Option<KeyValue>, bool) {
+    pub(super) fn as_prev(&self, record: &Version) -> (Option<KeyValue>, Option<ColdValue>) {
         if record.tombstone() {
-            return (None, false);
+            return (None, None);
         }
-        let mut kv = self.without_value(record);
+        let (kv, cold) = self.with_resident_value(record);
+        (Some(kv), cold)
+    }
+
+    /// Converts a record to an API `KeyValue`. A cold value is left empty, and identified instead.
+    pub(super) fn with_resident_value(&self, record: &Version) -> (KeyValue, Option<ColdValue>) {
+        let kv = self.without_value(record);
         match &record.value {
-            Value::Resident(bytes) => {
-                kv.value = bytes.clone();
-                (Some(kv), false)
-            }
-            Value::Cold(_) => (Some(kv), true),
+            Value::Resident(bytes) => (KeyValue { value: bytes.clone(), ..kv }, None),
+            Value::Cold(location) => (kv, Some(ColdValue { sub: record.sub, len: location.len })),
         }
     }
 
@@ -301,7 +293,7 @@ impl Store {
         let mark = KeyRevision { main, sub, tombstone: false };
         let found = self.index.get(&self.keys, key);
         let mut prev = None;
-        let mut prev_is_cold = false;
+        let mut cold_prev = None;
         let mut create_revision = main;
         let mut version = 1;
 
@@ -316,7 +308,7 @@ impl Store {
                 } else {
                     // The key is live. Its current version becomes garbage.
                     let record = self.record(newest);
-                    (prev, prev_is_cold) = self.as_prev(record);
+                    (prev, cold_prev) = self.as_prev(record);
                     let before = self.log.meta(record);
                     create_revision = before.create_revision;
                     version = before.version + 1;
@@ -337,14 +329,14 @@ impl Store {
         self.append((main, sub), id, RecordMeta { create_revision, version, lease }, value.clone());
         let key = self.keys.bytes(id);
         let kv = KeyValue { key, create_revision, mod_revision: main, version, value, lease };
-        Change { kv, prev, prev_is_cold, deleted: false, sub: i64::from(sub) }
+        Change { kv, prev, cold_prev, deleted: false, sub: i64::from(sub) }
     }
 
     /// Writes a tombstone on a live key as change `sub` of transaction `main`.
     pub(super) fn write_delete(&mut self, (main, sub): (i64, u32), id: KeyId) -> Change {
         let deleted = self.record(self.keys.entry(id).newest());
         assert!(!deleted.tombstone(), "a delete at {main}.{sub} of a key that is deleted");
-        let (prev, prev_is_cold) = self.as_prev(deleted);
+        let (prev, cold_prev) = self.as_prev(deleted);
         let created = self.log.meta(deleted).create_revision;
         let sum = self.sum(deleted);
         self.totals.count_garbage(main, sum);
@@ -357,7 +349,7 @@ impl Store {
 
         let key = prev.as_ref().expect("the key was live").key.clone();
         let kv = KeyValue { key, mod_revision: main, ..KeyValue::default() };
-        Change { kv, prev, prev_is_cold, deleted: true, sub: i64::from(sub) }
+        Change { kv, prev, cold_prev, deleted: true, sub: i64::from(sub) }
     }
 
     /// Adds a new record to the log, and to the store's total size and hash.

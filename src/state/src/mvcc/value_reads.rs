@@ -5,9 +5,9 @@
 //! therefore finds all of its keys first, and then reads the values by revision, which visits each
 //! block once regardless of the cache size.
 
+use crate::mvcc::change::ColdValue;
 use crate::mvcc::log::Version;
 use crate::mvcc::memory::ResponseSize;
-use crate::mvcc::record::Value;
 use crate::mvcc::store::Store;
 use crate::work::BYTES_PER_KEY;
 use bytes::Bytes;
@@ -43,10 +43,10 @@ impl ValueReads {
         self.0.capacity() * size_of::<ValueRead>()
     }
 
-    /// Adds the value of a record. `read` returns it together with `position`.
-    pub(super) fn push(&mut self, record: &Version, position: usize) {
+    /// Adds the value of a revision. `read` returns it together with `position`.
+    pub(super) fn push(&mut self, (main, sub): (i64, u32), position: usize) {
         let position = u32::try_from(position).expect("key count fits in u32");
-        self.0.push(Reverse(ValueRead { main: record.main, sub: record.sub, position }));
+        self.0.push(Reverse(ValueRead { main, sub, position }));
     }
 
     /// Passes values to `each` until all are read or `budget` is spent. The caller must ensure that
@@ -111,23 +111,14 @@ impl FoundKeys {
         self.unread.is_empty()
     }
 
-    /// Adds a key that needs no value, or already has it.
-    pub(super) fn push(&mut self, kv: KeyValue) {
+    /// Adds a key. With `cold`, its value is empty and has yet to be read.
+    pub(super) fn push(&mut self, kv: KeyValue, cold: Option<ColdValue>) {
+        if let Some(ColdValue { sub, len }) = cold {
+            self.unread.push((kv.mod_revision, sub), self.kvs.len());
+            self.size.bytes += len as usize;
+        }
         self.size += ResponseSize::of(std::slice::from_ref(&kv));
         self.kvs.push(kv);
-    }
-
-    /// Adds the key and the value of a record.
-    pub(super) fn push_record(&mut self, store: &Store, record: &Version) {
-        let mut kv = store.without_value(record);
-        match &record.value {
-            Value::Resident(value) => kv.value = value.clone(),
-            Value::Cold(_) => {
-                self.unread.push(record, self.kvs.len());
-                self.size.bytes += record.value.len();
-            }
-        }
-        self.push(kv);
     }
 
     /// Reads cold values, and returns true once all are read. See `ValueReads::read`.

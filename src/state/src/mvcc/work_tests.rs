@@ -202,7 +202,10 @@ fn deletion_reads_each_block_of_previous_values_once() {
     let mut deletion = Transaction::deletion(request);
     let written = cold.store.resume_write(&mut deletion, &|_| false, &mut (2 * KEYS)).unwrap();
 
+    cold.store.take_work();
+
     let (response, _) = cold.read(written.unwrap().response);
+    assert_eq!(cold.store.take_work(), KEYS as u64, "each record should be looked up once");
     let Response::ResponseDeleteRange(response) = response else { panic!("{response:?}") };
     assert_all_keys(&response.prev_kvs);
     assert_eq!(cold.disk().block_reads, BLOCKS);

@@ -4,7 +4,7 @@ use super::history::{History, Revisions};
 use super::model::ModelStore;
 use super::stream::Outgoing;
 use super::{Hub, HubOptions, StepBudget, StreamId};
-use crate::mvcc::{Change, HistoryQuery};
+use crate::mvcc::{Change, ColdValue, HistoryQuery};
 use bytes::Bytes;
 use detcd_proto::Result;
 use detcd_proto::etcdserverpb::WatchCreateRequest;
@@ -254,7 +254,7 @@ impl History for ColdHistory {
         let mut revisions = self.store.history(query)?;
         for revision in &mut revisions.selected {
             for change in Arc::make_mut(&mut revision.changes) {
-                change.prev_is_cold = true;
+                change.cold_prev = Some(ColdValue { sub: 0, len: 0 });
             }
         }
         Ok(revisions)
@@ -262,7 +262,7 @@ impl History for ColdHistory {
 
     fn complete(&self, change: &mut Change) -> Result<()> {
         self.reads.set(self.reads.get() + 1);
-        change.prev_is_cold = false;
+        change.cold_prev = None;
         Ok(())
     }
 }

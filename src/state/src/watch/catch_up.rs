@@ -91,7 +91,7 @@ impl Hub {
 
         // A revision with many previous values on disk is returned alone, without those values.
         if let [only] = &mut revisions[..]
-            && only.changes.iter().any(|change| change.prev_is_cold)
+            && only.changes.iter().any(|change| change.cold_prev.is_some())
         {
             self.read_previous_values(history, only, &mut slots_in_step, budget.prev_bytes);
             if slots_in_step.is_empty() {
@@ -274,7 +274,7 @@ impl<H: History + ?Sized> PrevReader<'_, H> {
         let PrevReader { history, changes, bytes_max, read_bytes } = self;
         let wanted: Vec<usize> =
             hits.indexes().filter(|index| watcher.passes_filter(changes[*index].deleted)).collect();
-        let bytes: usize = wanted.iter().map(|index| history.missing_bytes(&changes[*index])).sum();
+        let bytes: usize = wanted.iter().map(|index| changes[*index].cold_prev_bytes()).sum();
         // The watcher is over its limit. It proceeds without the values, and is then canceled.
         if bytes > *bytes_max {
             return true;

@@ -35,17 +35,12 @@ pub trait History {
     /// Reads complete revisions, and returns the changes that `query` selects.
     ///
     /// A small request can delete gigabytes, so a revision with too many previous values on disk is
-    /// returned alone and without them. Its changes have `prev_is_cold` set.
+    /// returned alone and without them. Its changes have `cold_prev` set.
     ///
     /// # Errors
     ///
     /// Returns `Unreadable` if a selected value in the first revision can't currently be read.
     fn history(&self, query: HistoryQuery) -> Result<Revisions>;
-
-    /// The length of a change's previous value, if it has not been loaded.
-    fn missing_bytes(&self, _change: &Change) -> usize {
-        0
-    }
 
     /// Loads a change's missing previous value.
     ///
@@ -67,7 +62,7 @@ impl History for Store {
         let mut selected = Vec::with_capacity(chunk.revisions.len());
         let mut prev_bytes = 0;
         for (main, mut changes) in chunk.revisions {
-            prev_bytes += changes.iter().map(|change| self.cold_prev_bytes(change)).sum::<usize>();
+            prev_bytes += changes.iter().map(Change::cold_prev_bytes).sum::<usize>();
             // Stop before reading too much from disk. If the first revision alone is too large,
             // return it without its previous values.
             if prev_bytes > READ_BYTES_MAX.get() {
@@ -85,10 +80,6 @@ impl History for Store {
             }
         }
         Ok(Revisions { selected, last: chunk.next - 1 })
-    }
-
-    fn missing_bytes(&self, change: &Change) -> usize {
-        self.cold_prev_bytes(change)
     }
 
     fn complete(&self, change: &mut Change) -> Result<()> {

@@ -77,7 +77,7 @@ impl Matches {
                 sums.count += 1;
                 sums.bytes += encoded_bytes(&change.kv);
                 sums.prev_bytes += change.prev.as_ref().map_or(0, encoded_bytes);
-                sums.cold_prev_count += usize::from(change.prev_is_cold);
+                sums.cold_prev_count += usize::from(change.cold_prev.is_some());
             }
             summed_to = bound;
             *totals = running;

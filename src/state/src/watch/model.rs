@@ -43,7 +43,7 @@ impl ModelStore {
                 kv,
                 prev,
                 deleted: value.is_none(),
-                prev_is_cold: false,
+                cold_prev: None,
                 sub: changes.len() as i64,
             });
         }
