@@ -113,7 +113,7 @@ impl Shape {
 
     /// Gives that key a new value.
     pub(super) fn put(self, pass: u64, position: u64) -> pb::PutRequest {
-        requests::put(self.key(pass, position), text(pass << 32 | position, self.value_bytes()))
+        requests::put(self.key(pass, position), text((pass << 32) + position, self.value_bytes()))
     }
 
     /// The key of the load's last update, which is its only change since `old_revision`.

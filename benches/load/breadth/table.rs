@@ -57,6 +57,7 @@ const ROWS: &[(&str, Targets, Op)] = &[
     ("authenticate", TOKENS, Op::Admin(Admin::Authenticate)),
     ("watch-create", FRESH, Op::Watch(Watch::CreateAndCancel)),
     ("watch-quiet-key", AGES, Op::Watch(Watch::QuietKey)),
+    ("watch-prefix-history", AGES, Op::Watch(Watch::PrefixHistory)),
     ("watch-history", AGES, Op::Watch(Watch::History { prev_kv: false })),
     ("watch-history", STREAMS, Op::Gateway(Gateway::WatchHistory)),
     ("watch-history", FORMATS, Tool("watch --prefix {all} --rev={recent}", Output::RecentEvents)),

@@ -1,8 +1,9 @@
 //! Watches over gRPC.
 
-use super::session::{LIVE_UPDATES, Session, all_keys, expect};
+use super::session::{LIVE_UPDATES, Session, all_keys, expect, range_of};
 use crate::breadth::meter::{Cost, Meter};
 use crate::breadth::store::{CLIENTS, Store, pass};
+use crate::client::objects::NAMESPACES;
 use crate::client::requests;
 use anyhow::{Context, Result, ensure};
 use detcd_proto::etcdserverpb as pb;
@@ -18,6 +19,8 @@ pub(in crate::breadth) enum Watch {
     QuietKey,
     /// Catches up from the store's `old_revision` on all keys.
     History { prev_kv: bool },
+    /// Catches up from the store's `old_revision` on a tenth of the keys.
+    PrefixHistory,
     /// An update, with its delivery to so many watchers of all keys, each with `prev_kv`.
     Live { watchers: usize },
     /// Creates and cancels a watcher, among as many others as a tenth of the keys.
@@ -43,6 +46,14 @@ impl Watch {
             }
             Watch::History { prev_kv } => {
                 (pb::WatchCreateRequest { start_revision, prev_kv, ..all }, shape.updates())
+            }
+            Watch::PrefixHistory => {
+                let tenth = range_of(0..NAMESPACES / 10);
+                let range_end = tenth.range_end.clone();
+                let updated =
+                    pb::RangeRequest { min_mod_revision: start_revision, keys_only: true, ..tenth };
+                let events = session.range(updated).await?.kvs.len() as u64;
+                (pb::WatchCreateRequest { start_revision, range_end, ..all }, events)
             }
             Watch::Live { watchers } => {
                 let create = pb::WatchCreateRequest { prev_kv: true, ..all };
