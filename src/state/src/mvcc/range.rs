@@ -479,7 +479,7 @@ fn break_if(is_done: bool) -> ControlFlow<()> {
 // The phases of a range.
 impl RangeCursor {
     /// Continues the current phase with up to `max_keys` keys, and adds about `max_bytes` to
-    /// `found` at most. Returns the work done, in keys. Only a sort by value can fail.
+    /// `found` at most. Returns the work done, in keys.
     fn find_keys(&mut self, store: &Store, max_keys: usize, max_bytes: usize) -> Result<usize> {
         let visited = self.visited;
         let before = self.found.size();
@@ -496,7 +496,7 @@ impl RangeCursor {
                 self.finish_sort();
                 return Ok(max_keys - budget);
             }
-            Phase::Emit(_) => self.emit(store, max_keys, bytes_max),
+            Phase::Emit(_) => self.emit(store, max_keys, bytes_max)?,
             Phase::Count => self.count(store, max_keys),
             Phase::Done => unreachable!("the caller checked the phase"),
         }
@@ -684,22 +684,28 @@ impl RangeCursor {
     }
 
     /// Moves the next sorted keys to `found`, until it has `bytes_max`.
-    fn emit(&mut self, store: &Store, max_keys: usize, bytes_max: usize) {
-        let Phase::Emit(mut candidates) = std::mem::replace(&mut self.phase, Phase::Done) else {
-            unreachable!("the caller matched the phase")
-        };
+    fn emit(&mut self, store: &Store, max_keys: usize, bytes_max: usize) -> Result<()> {
+        for _ in 0..max_keys {
+            let Phase::Emit(candidates) = &mut self.phase else {
+                unreachable!("the caller matched the phase")
+            };
+            let Some(&Candidate { revision: (main, sub), .. }) = candidates.as_slice().first()
+            else {
+                break;
+            };
 
-        for candidate in candidates.by_ref().take(max_keys) {
-            let (main, sub) = candidate.revision;
-            let record = store.log.find(main, sub).expect("a pinned revision keeps its records");
-            self.add_to_response(store, record, candidate.into_value());
+            let record = store.record_found_earlier(main, sub)?;
+            let value = candidates.next().and_then(Candidate::into_value);
+            self.add_to_response(store, record, value);
             if self.found.size().bytes >= bytes_max {
                 break;
             }
         }
-        if candidates.len() > 0 {
-            self.phase = Phase::Emit(candidates);
+
+        if matches!(&self.phase, Phase::Emit(candidates) if candidates.len() == 0) {
+            self.phase = Phase::Done;
         }
+        Ok(())
     }
 }
 

@@ -15,8 +15,8 @@ use crate::mvcc::revision::Point;
 use crate::mvcc::sums::Sum;
 use crate::mvcc::totals::Totals;
 use bytes::Bytes;
-use detcd_proto::Result;
 use detcd_proto::mvccpb::KeyValue;
+use detcd_proto::{Error, Result};
 use std::sync::Arc;
 
 /// The bytes that the quota counts for a record besides its key and its value. All members must use
@@ -204,7 +204,7 @@ impl Store {
         let mut prev = change.prev.clone();
         if let (Some(prev), Some(ColdValue { sub, .. })) = (&mut prev, change.cold_prev) {
             self.check_prev_not_swept(change)?;
-            let record = self.log.find(prev.mod_revision, sub).expect("the record is not swept");
+            let record = self.record_found_earlier(prev.mod_revision, sub)?;
             prev.value = self.value(&record.value)?;
         }
         Ok(prev)
@@ -229,6 +229,12 @@ impl Store {
     /// The record for one revision of a key.
     pub(super) fn record(&self, mark: KeyRevision) -> &Version {
         self.log.find(mark.main, mark.sub).expect("every revision of a key has its record")
+    }
+
+    /// A record that an earlier step of a read has found. Fails with `Compacted` if it is gone,
+    /// which can happen despite a pin if this store has replaced a corrupt one.
+    pub(super) fn record_found_earlier(&self, main: i64, sub: u32) -> Result<&Version> {
+        self.log.find(main, sub).ok_or(Error::Compacted)
     }
 
     /// Converts a record to an API `KeyValue`, omitting the value.

@@ -56,6 +56,7 @@ impl ValueReads {
     /// `Unreadable` if the first value can't be read now. The following values are then requested
     /// too, so that they are fetched together. A later unreadable value only spends the budget,
     /// because a step that kept failing would have to read the whole response within one timeout.
+    /// Also fails like `Store::record_found_earlier`.
     pub(super) fn read(
         &mut self,
         store: &Store,
@@ -69,7 +70,14 @@ impl ValueReads {
             && unreadable.len() < FETCHED_VALUES_MAX.get()
             && let Some(Reverse(read)) = self.0.pop()
         {
-            let record = store.log.find(read.main, read.sub).expect("the record is not swept");
+            let record = match store.record_found_earlier(read.main, read.sub) {
+                Ok(record) => record,
+                Err(error) => {
+                    unreadable.push(Reverse(read));
+                    outcome = Err(error);
+                    break;
+                }
+            };
             // One key for the lookup, and one for the block that may have to be decompressed.
             *budget = budget.saturating_sub(2 + record.value.len() / BYTES_PER_KEY);
 

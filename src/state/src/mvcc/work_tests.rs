@@ -329,3 +329,18 @@ fn watcher_misses_no_event_while_blocks_are_fetched() {
     cold.disk().absent = (0..2 * BLOCKS).collect();
     assert_eq!(cold.watch(&request).0, expected);
 }
+
+/// A rebuild replaces a corrupt store, whose records the new one may not have.
+#[test]
+fn read_fails_if_a_replacement_store_lacks_its_values() {
+    let mut cold = ColdStore::new(1);
+    cold.disk().absent = (0..BLOCKS).collect();
+    let range = PendingResponse::to_range(&cold.store, all_keys()).unwrap();
+    let put = PutRequest { key: key(0), prev_kv: true, ..Default::default() };
+    let put = cold.store.put(&put, &|_| false).unwrap().response;
+
+    for mut response in [range, put] {
+        assert_eq!(response.resume_read(&cold.store, &mut (10 * KEYS)), Err(Error::Unreadable));
+        assert_eq!(response.resume_read(&Store::new(), &mut 100), Err(Error::Compacted));
+    }
+}
