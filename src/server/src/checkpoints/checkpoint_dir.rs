@@ -53,7 +53,7 @@ pub(crate) async fn run(
             handles.checkpoints.has_offer.set(false);
         }
         if is_no_space(&result) {
-            owner.copy_failed_at = Some(handles.context.clock.now());
+            owner.snapshot_failed_at = Some(handles.context.clock.now());
             next_transfer = handles.context.clock.now()
                 + RETRY_ELECTIONS * handles.context.settings.election_timeout;
         }
@@ -93,7 +93,9 @@ pub(crate) async fn run(
 
 /// Whether a snapshot or a repaired file has recently failed to fit on the disk.
 fn awaits_space_for_copy(owner: &Checkpointer) -> bool {
-    let Some(failed_at) = owner.copy_failed_at else { return false };
+    let Some(failed_at) = owner.snapshot_failed_at.max(owner.repair_failed_at) else {
+        return false;
+    };
     owner.handles.context.clock.now() - failed_at
         < SHORTAGE_ELECTIONS * owner.handles.context.settings.election_timeout
 }
@@ -114,7 +116,7 @@ async fn maintain(owner: &mut Checkpointer, check_garbage: bool) -> Result<(), S
         && handles.files.corruption.wants_checkpoint()
     {
         result = owner.repair().await;
-        owner.copy_failed_at =
+        owner.repair_failed_at =
             if is_no_space(&result) { Some(handles.context.clock.now()) } else { None };
     }
     if !is_ok_or_temporary(&result) {
@@ -136,6 +138,10 @@ async fn maintain(owner: &mut Checkpointer, check_garbage: bool) -> Result<(), S
         handles.space.set(Shortage::Checkpoint, true);
     } else if matches!(taken, Ok(true)) {
         handles.space.set(Shortage::Checkpoint, false);
+        // This checkpoint may have replaced the manifest that a repair had no space for.
+        if !handles.files.corruption.wants_checkpoint() {
+            owner.repair_failed_at = None;
+        }
     }
 
     // Respond to the Defragment request if it succeeded or the disk is full. Retry on any other

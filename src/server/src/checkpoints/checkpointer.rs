@@ -127,8 +127,10 @@ pub(crate) struct Checkpointer {
     /// The index of the most recently installed snapshot. The WAL may not have been reset to this
     /// index yet.
     pub(super) installed: Option<Index>,
-    /// When a snapshot or repaired file last failed to fit on disk. Cleared once a later one fits.
-    pub(super) copy_failed_at: Option<MonotonicTime>,
+    /// When a snapshot last failed to fit on disk. Cleared once a later one fits.
+    pub(super) snapshot_failed_at: Option<MonotonicTime>,
+    /// When a repair last failed to fit on disk. Cleared once nothing is left to repair.
+    pub(super) repair_failed_at: Option<MonotonicTime>,
     pub(super) reclaim_policy: ReclaimPolicy,
 }
 
@@ -153,7 +155,8 @@ impl Checkpointer {
             burst: BURST,
             awaited_compaction: None,
             installed: None,
-            copy_failed_at: None,
+            snapshot_failed_at: None,
+            repair_failed_at: None,
             reclaim_policy: ReclaimPolicy::new(),
         }
     }

@@ -645,7 +645,7 @@ async fn finish_install(owner: &mut Checkpointer, received: Received) -> Result<
     // Any value of the new state may be in memory, so eviction starts over.
     owner.evicted = Revision::default();
     owner.installed = Some(index);
-    owner.copy_failed_at = None;
+    owner.snapshot_failed_at = None;
     owner.record_stored_manifest(&manifest, bytes).await?;
     if handles.space.is_disk_full() {
         // Normally the next checkpoint releases the old log. On a full disk that checkpoint may
