@@ -307,7 +307,12 @@ async fn fill_and_free(
 
     // Do what the runbook tells an operator: delete, compact, and perhaps defragment.
     wait_for_leader(cluster.internals(), all).await;
-    let deleted = retry(DELETE_TIMEOUT, async || delete_all(cluster.client(all[0])).await).await;
+    let deleted = retry(DELETE_TIMEOUT, async || {
+        // A full member drains its clients once the others have space again.
+        let endpoint = all.iter().find(|member| !is_in_state(cluster, **member, "disk-full"));
+        delete_all(cluster.client(*endpoint.unwrap_or(&all[0]))).await
+    })
+    .await;
     deleted.map_err(SpaceError::DeleteFailed)?;
     for member in all {
         if rng.chance(300) {
