@@ -179,6 +179,8 @@ pub enum InvalidPlan {
     /// The availability requirements cannot be computed, or the run would not exercise them.
     #[error("a plan with a `condition` must have {0}")]
     InvalidCondition(&'static str),
+    #[error("this `condition` needs a `duration_ms` of at least {0}")]
+    TooShortForCondition(u64),
 }
 
 /// The last part of some runs, after the checks of the healed cluster: a majority loses its disks,
@@ -546,7 +548,7 @@ impl Plan {
             plan.validate_for_store()?;
         }
         if let Some(condition) = &plan.condition {
-            plan.validate_for_condition(condition).map_err(InvalidPlan::InvalidCondition)?;
+            plan.validate_for_condition(condition)?;
         }
         plan.validate_phase(plan.duration_ms, &plan.actions)?;
         if let Some(phase) = &plan.second_phase {
@@ -613,19 +615,21 @@ impl Plan {
         Ok(())
     }
 
-    /// Returns the unmet precondition if the plan has faults besides its condition, or would not
-    /// exercise the availability requirements.
-    fn validate_for_condition(&self, condition: &Degradation) -> Result<(), &'static str> {
+    /// Rejects a plan that has faults besides its condition, or would not exercise the availability
+    /// requirements.
+    fn validate_for_condition(&self, condition: &Degradation) -> Result<(), InvalidPlan> {
         if let Some(rule) = condition.violated_rule(&self.options) {
-            return Err(rule);
+            return Err(InvalidPlan::InvalidCondition(rule));
         }
         if self.mode != Mode::Availability || !self.actions.is_empty() {
-            return Err("the mode `availability`, and no actions");
+            return Err(InvalidPlan::InvalidCondition("the mode `availability`, and no actions"));
         }
 
         match condition.duration_ms_min(&self.options) {
-            None => Err("a majority that can sync and talk, or a leader that must stay"),
-            Some(ms) if self.duration_ms < ms => Err("a longer `duration_ms`"),
+            None => Err(InvalidPlan::InvalidCondition(
+                "a majority that can sync and talk, or a leader that must stay",
+            )),
+            Some(ms) if self.duration_ms < ms => Err(InvalidPlan::TooShortForCondition(ms)),
             Some(_) => Ok(()),
         }
     }
@@ -791,12 +795,22 @@ mod tests {
         }
 
         assert!(!is_rejected(|_| {}));
-        assert!(is_rejected(|plan| plan.duration_ms -= 1));
         assert!(is_rejected(|plan| plan.options.members += 1));
         assert!(
             is_rejected(|plan| plan.options.transport = crate::options::Transport::MadsimTonic)
         );
         assert!(is_rejected(|plan| plan.actions = plan.first_actions()));
+    }
+
+    #[test]
+    fn plan_that_is_too_short_for_its_condition_is_told_the_minimum() {
+        let mut plan = Plan::availability(7, None);
+        let minimum = plan.duration_ms;
+        plan.duration_ms -= 1;
+
+        let result = Plan::from_toml(&plan.to_toml());
+
+        assert_eq!(result, Err(InvalidPlan::TooShortForCondition(minimum)));
     }
 
     #[test]
