@@ -5,7 +5,7 @@ use super::corruption::Corruption;
 use super::garbage::{Droppable, FileUsage, Garbage, RECORD_OVERHEAD_BYTES};
 use bytes::Bytes;
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_env::{Clock, MonotonicTime};
+use detcd_env::{Clock, MonotonicTime, yield_now};
 use detcd_proto::{Error, Result};
 use detcd_state::mvcc::{ColdValues, Location, Revision, Swept};
 use detcd_storage::data_file::{DataFile, DataFileMeta};
@@ -236,6 +236,8 @@ impl DataFileTable {
                 return response;
             }
             self.fetch(&mut needed_blocks).await;
+            // A fetch need not wait, and every attempt may do a whole step's work.
+            yield_now().await;
         }
     }
 
@@ -414,6 +416,27 @@ mod tests {
         let (read, _) = read_all(&table, &store, LAST).await;
         assert_eq!(read, Err(Error::Unreadable));
         assert!(table.corruption.is_corrupt(1));
+    }
+
+    #[tokio::test]
+    async fn read_yields_between_attempts_even_if_a_fetch_does_not_wait() {
+        let disk = MemDisk::new();
+        let table = table_of(&disk, vec![record(2, "some")]).await;
+        let restored = Restored { revision: 2, compact_revision: -1 };
+        let store = restore(&table, &table.metas(), restored, LoadBudget::for_values(0), None)
+            .await
+            .expect("an intact file");
+        disk.delay_reads(Duration::from_millis(1));
+
+        let mut read = std::pin::pin!(table.read_with_fetch(|| {
+            let value = store.value_of(Revision::new(2, 0)).unwrap();
+            // The block has reached the page cache by the time that it is fetched.
+            disk.delay_reads(Duration::ZERO);
+            value
+        }));
+
+        assert!(futures::poll!(&mut read).is_pending());
+        assert_eq!(read.await, Ok(Bytes::from("some")));
     }
 
     #[tokio::test]
