@@ -57,7 +57,7 @@ impl Disturbance {
                 (Disturbance::RestartIsolatedFollower, 3),
                 (Disturbance::KillFollowerAndStopLeader, 3),
                 (Disturbance::FsyncStall, 2),
-                (Disturbance::FreezeFollower, 1),
+                (Disturbance::FreezeFollower, 4),
             ]);
         }
 
