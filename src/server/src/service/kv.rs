@@ -371,10 +371,10 @@ impl KvService {
         max_keys: usize,
         max_bytes: usize,
     ) -> Result<Option<Vec<mvccpb::KeyValue>>> {
+        let before = cursor.clone();
         loop {
             // Other tasks run before the state is locked again.
             caller.permit.pace(WorkKind::Read).await;
-            let before = cursor.clone();
             let chunk = self.retry_until_readable(|state| {
                 state.auth.may_read(
                     &caller.identity.long_lived(),
@@ -385,15 +385,18 @@ impl KvService {
             });
             let Some(chunk) = chunk.await? else { return Ok(None) };
 
-            let bytes = caller.permit.response_bytes(ResponseSize::of(&chunk));
-            if caller.permit.try_reserve(bytes) {
+            // The cursor keeps the chunk until all of its values are read.
+            let mut size = cursor.size();
+            size += ResponseSize::of(&chunk);
+            let bytes = caller.permit.response_bytes(size);
+            if !caller.permit.try_reserve(bytes) {
+                // There is no memory for the chunk. Drop it, wait for memory, and read it again.
+                drop(chunk);
+                *cursor = before.clone();
+                caller.permit.wait_for(bytes).await?;
+            } else if !cursor.has_unread_values() {
                 return Ok(Some(chunk));
             }
-
-            // There is no memory for the chunk. Drop it, wait for memory, and read it again.
-            drop(chunk);
-            *cursor = before;
-            caller.permit.wait_for(bytes).await?;
         }
     }
 

@@ -25,6 +25,9 @@ use std::ops::{Bound, ControlFlow};
 
 /// The approximate maximum bytes of keys and values that a response finds at a time.
 pub(super) const CHUNK_BYTES: Threshold = Threshold::new("response/chunk-bytes", 1 << 20, 64);
+/// The work, in keys, after which `Store::next_chunk` stops reading values. Each value may be in a
+/// different block, and the caller holds the state lock and all of those blocks meanwhile.
+const VALUE_STEP_KEYS: Threshold = Threshold::new("range/value-step-keys", 512, 1);
 
 /// A range request in progress, which reads at one point of the history.
 ///
@@ -83,12 +86,17 @@ impl RangeCursor {
     }
 
     /// The size of the keys that the cursor holds, including those buffered for sorting.
-    pub(super) fn size(&self) -> ResponseSize {
+    pub fn size(&self) -> ResponseSize {
         let mut size = self.found.size();
         if let Phase::Gather(sorter, unread) | Phase::SortValues(sorter, unread) = &self.phase {
             size.bytes += sorter.bytes() + unread.bytes();
         }
         size
+    }
+
+    /// Whether the cursor holds keys whose values it has yet to read.
+    pub fn has_unread_values(&self) -> bool {
+        !self.found.is_complete()
     }
 
     /// Takes the keys of the response, once `Store::resume_range` has returned true.
@@ -392,7 +400,8 @@ impl Store {
     }
 
     /// Continues a range. Visits at most `max_keys` keys and returns about `max_bytes` of keys and
-    /// values, but at least one key. A chunk may be empty; `None` means that the range is complete.
+    /// values, but at least one key. A chunk may be empty, for example if its values take several
+    /// calls to read. `None` means that the range is complete.
     ///
     /// # Errors
     /// Returns `Unreadable` if a value can't be read now, in which case the next call continues
@@ -413,12 +422,8 @@ impl Store {
             cursor.find_keys(self, max_keys, max_bytes)?;
         }
 
-        // The chunk is already limited, so its values need no budget.
-        while !cursor.found.is_complete() {
-            let mut budget = usize::MAX;
-            cursor.found.read_values(self, &mut budget)?;
-        }
-        Ok(Some(cursor.take_keys()))
+        let is_complete = cursor.found.read_values(self, &mut VALUE_STEP_KEYS.get())?;
+        Ok(Some(if is_complete { cursor.take_keys() } else { Vec::new() }))
     }
 
     /// Continues a range that is returned as a whole, subtracting the work from `budget`. Returns

@@ -188,10 +188,19 @@ fn range_reads_each_block_once_in_any_order() {
 }
 
 #[test]
-fn streamed_chunk_reads_each_block_once() {
+fn streamed_chunk_reads_each_block_once_in_bounded_steps() {
     let cold = ColdStore::new(1);
     let mut cursor = cold.store.open_range(&all_keys()).unwrap();
-    assert_all_keys(&cold.store.next_chunk(&mut cursor, KEYS, usize::MAX).unwrap().unwrap());
+
+    let mut chunk = Vec::new();
+    while chunk.is_empty() {
+        let reads_before = cold.disk().value_reads;
+        chunk = cold.store.next_chunk(&mut cursor, KEYS, usize::MAX).unwrap().unwrap();
+        let reads = cold.disk().value_reads - reads_before;
+        assert!(reads <= 256, "one step read {reads} values");
+    }
+
+    assert_all_keys(&chunk);
     assert_eq!(cold.disk().block_reads, BLOCKS);
 }
 
