@@ -44,6 +44,18 @@ async fn next(watch: &mut Watch) -> pb::WatchResponse {
 }
 
 #[tokio::test]
+async fn stream_that_sorts_more_values_than_fit_in_memory_is_rejected() {
+    let (_cluster, url, _client) = start().await;
+    put_values(&url, "a/", 500, /* value_bytes */ 100_000).await;
+    let mut request = pb::RangeRequest { keys_only: true, ..prefix_request("a/") };
+    request.set_sort_target(pb::range_request::SortTarget::Value);
+
+    let rejection = kv(&url).range_stream(request).await.expect_err("sort should not fit");
+
+    assert!(rejection.message().contains("the response is too large"), "{rejection}");
+}
+
+#[tokio::test]
 async fn request_with_an_oversized_response_fails_without_side_effects() {
     let (_cluster, url, mut client) = start().await;
     put_values(&url, "a/", 300, /* value_bytes */ 100_000).await;

@@ -2,6 +2,7 @@
 
 use crate::api::handler::{Responses, StreamCall, UnaryCall};
 use detcd_env::Threshold;
+use detcd_proto::etcdserverpb::range_request::SortTarget;
 use detcd_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader, TxnRequest,
@@ -85,10 +86,11 @@ async fn open_chunks(
         }));
     }
 
-    if request.count_only {
-        // A stream with a single response, which holds only the number of keys.
-        let count = service.range(&caller, request).await.map_err(to_status)?;
-        return Ok(stream::iter([to_response(count)]).boxed());
+    // A count has no keys to stream. A sort needs all keys before it can send the first, so it
+    // must reserve memory for all of them, as Range does.
+    if request.count_only || request.sort_target() != SortTarget::Key {
+        let whole = service.range(&caller, request).await.map_err(to_status)?;
+        return Ok(stream::iter([to_response(whole)]).boxed());
     }
 
     let (cursor, header) = service.open_range(&caller, &request).await.map_err(to_status)?;
