@@ -550,10 +550,12 @@ impl RangeCursor {
         let ids = self.next_ids(store, max);
         let marks: Vec<_> = ids.iter().map(|id| store.revision_at(*id, self.point)).collect();
 
+        // These lookups are work even if `visitor` stops before it reaches their keys.
+        self.visited += ids.len();
+
         let mut ended = ids.len() < max;
         let mut last = None;
         for (id, mark) in ids.into_iter().zip(marks) {
-            self.visited += 1;
             last = Some(id);
             let Some(mark) = mark else { continue };
             if !self.has_exact_count {
