@@ -7,7 +7,7 @@ use super::{installer, reclaim};
 use crate::integrity::compare::Rebuild;
 use crate::lifecycle::{Lifecycle, StopReason};
 use crate::space::Shortage;
-use detcd_raft::SnapshotOffer;
+use detcd_raft::{Index, SnapshotOffer};
 use detcd_storage::StorageError;
 use tokio::sync::mpsc;
 
@@ -27,6 +27,7 @@ pub(crate) async fn run(
     let handles = owner.handles.clone();
     let mut next_garbage_check = handles.context.clock.now() + reclaim::INTERVAL;
     let mut next_transfer = handles.context.clock.now();
+    let mut offered_index = 0;
     loop {
         let may_transfer = handles.context.clock.now() >= next_transfer;
         // Wait for work. The result is `Some` if a snapshot transfer or a rebuild was attempted.
@@ -34,6 +35,7 @@ pub(crate) async fn run(
             biased;
             offer = offers.recv(), if may_transfer => {
                 let Some(offer) = offer else { return };
+                offered_index = offer.index;
                 Some(installer::install(&mut owner, offer).await)
             }
             rebuild = rebuilds.recv(), if may_transfer => {
@@ -70,7 +72,7 @@ pub(crate) async fn run(
             next_garbage_check = handles.context.clock.now() + reclaim::INTERVAL;
         }
         handles.space.return_reserve();
-        handles.space.set(Shortage::SecondCopy, awaits_space_for_copy(&owner));
+        handles.space.set(Shortage::SecondCopy, awaits_space_for_copy(&owner, offered_index));
 
         let failed = result.is_err();
         if !continue_or_stop(&handles.lifecycle, result) {
@@ -91,11 +93,15 @@ pub(crate) async fn run(
     }
 }
 
-/// Whether a snapshot or a repaired file has recently failed to fit on the disk.
-fn awaits_space_for_copy(owner: &Checkpointer) -> bool {
-    let Some(failed_at) = owner.snapshot_failed_at.max(owner.repair_failed_at) else {
-        return false;
-    };
+/// Whether a snapshot or a repaired file that is still needed has recently failed to fit on the
+/// disk. `offered_index` is the index of the last snapshot that a leader offered.
+fn awaits_space_for_copy(owner: &Checkpointer, offered_index: Index) -> bool {
+    // The log may have caught up, or the quarantine may have ended, without a snapshot.
+    let needs_snapshot = owner.handles.status.view().applied < offered_index
+        || owner.handles.lifecycle.is_quarantined();
+    let snapshot_failed_at = if needs_snapshot { owner.snapshot_failed_at } else { None };
+
+    let Some(failed_at) = snapshot_failed_at.max(owner.repair_failed_at) else { return false };
     owner.handles.context.clock.now() - failed_at
         < SHORTAGE_ELECTIONS * owner.handles.context.settings.election_timeout
 }
