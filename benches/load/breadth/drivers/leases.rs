@@ -144,7 +144,7 @@ async fn revoke(session: &Session, meter: &Meter, prefix: &str, count: u64) -> R
 async fn expire(session: &Session, prefix: &str, count: u64) -> Result<u64> {
     let deletions = pb::WatchCreateRequest {
         key: prefix.to_string().into(),
-        range_end: prefix_end(prefix.as_bytes()).into(),
+        range_end: prefix_end(prefix.as_bytes()),
         filters: vec![FilterType::Noput.into()],
         ..Default::default()
     };

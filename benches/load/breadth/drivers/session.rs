@@ -90,7 +90,7 @@ impl Session {
     /// The number of keys with this prefix.
     pub(super) async fn count(&self, prefix: &str) -> Result<u64> {
         let key = Bytes::from(prefix.to_string());
-        let range_end = prefix_end(&key).into();
+        let range_end = prefix_end(&key);
         let request = pb::RangeRequest { key, range_end, count_only: true, ..Default::default() };
         Ok(self.range(request).await?.count as u64)
     }
