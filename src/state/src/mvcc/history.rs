@@ -9,6 +9,9 @@ use detcd_proto::mvccpb::KeyValue;
 
 /// Skipping this many changes counts as returning one.
 const SKIPPED_PER_CHANGE: Threshold = Threshold::new("history/skipped-per-change", 16, 1);
+/// A read ends once it has skipped this many changes, however many it may return. Each one costs a
+/// key lookup, during which the member's other tasks wait.
+const SKIPPED_MAX: Threshold = Threshold::new("history/skipped-max", 4096, 1024);
 
 /// The parts of a change that a reader of the history needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,7 +69,8 @@ impl Store {
             if record.main > chunk.next {
                 chunk.next = record.main;
                 let work = selected + skipped / SKIPPED_PER_CHANGE.get();
-                if work > 0 && (work >= query.max_changes || bytes >= max_bytes) {
+                let is_full = work >= query.max_changes || bytes >= max_bytes;
+                if (work > 0 && is_full) || skipped >= SKIPPED_MAX.get() {
                     return Ok(chunk);
                 }
             }
