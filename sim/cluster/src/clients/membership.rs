@@ -80,9 +80,11 @@ pub fn is_gone(cluster: &Cluster, stop: &Stop) -> bool {
 /// member is restarted.
 pub fn may_join_later(cluster: &Cluster, stop: &Stop) -> bool {
     // If a process with a wrong cluster token responds too, the new member can't tell which cluster
-    // to join.
+    // to join. If only that process responds after a restart, a member that has no log yet can't
+    // tell whether it has joined the right one.
     let has_wrong_token = cluster.has_fault(|it| matches!(it, Fault::WrongToken { .. }));
-    let is_misled = has_wrong_token && stop.kind == StopKind::SeveralClusters;
+    let is_misled =
+        has_wrong_token && matches!(stop.kind, StopKind::SeveralClusters | StopKind::OtherCluster);
 
     (stop.kind == StopKind::NoMemberList || is_misled) && cluster.is_added_member(stop.member)
 }

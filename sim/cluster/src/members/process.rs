@@ -124,6 +124,8 @@ pub enum StopKind {
     NoMemberList,
     /// A new member received responses from several clusters.
     SeveralClusters,
+    /// A member without any log found that its configured peers belong to another cluster.
+    OtherCluster,
     /// Startup failed because of damaged files, or the leader proved that the log has lost entries.
     Damage,
     /// A failure that only a disk fault can explain.
@@ -151,6 +153,7 @@ impl From<&StartError> for StopKind {
                 StopKind::NoMemberList
             }
             StartError::SeveralClusters(_) => StopKind::SeveralClusters,
+            StartError::OtherCluster(_) => StopKind::OtherCluster,
             StartError::Storage(error) if error.is_corruption() => StopKind::Damage,
             StartError::DataLost(_) | StartError::Halted(_) => StopKind::Damage,
             _ => StopKind::Failure,
