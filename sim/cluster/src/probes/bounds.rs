@@ -8,6 +8,7 @@ use sim_check::guarantee::Guarantee;
 use sim_check::invariants::bounds::{Gauges, Limits, Sample};
 use sim_plan::Plan;
 use sim_plan::fault::Fault;
+use sim_plan::options::Mode;
 use std::time::Duration;
 
 /// The time between two samples.
@@ -53,6 +54,8 @@ pub async fn watch(cluster: Cluster) {
 /// Waits until each healed member has been seen idle, and reports a violation if one stays
 /// busy. Call it after all clients have ended.
 pub async fn settle(cluster: &Cluster, healed: &[usize]) {
+    stop_lost_starting_members(cluster, healed);
+
     let plan = cluster.plan();
     let limits = limits(cluster);
     let timeout = request_timeout(plan) + DELAYED;
@@ -80,6 +83,20 @@ pub async fn settle(cluster: &Cluster, healed: &[usize]) {
             return;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Stops the members that liveness mode has cut off during their startup. They would ask their
+/// peers for the member list forever, over connections that count as those of a client.
+fn stop_lost_starting_members(cluster: &Cluster, healed: &[usize]) {
+    if cluster.plan().mode != Mode::Liveness {
+        return;
+    }
+    for member in cluster.current() {
+        let is_starting = cluster.server(member).is_none() && !cluster.is_held_down(member);
+        if is_starting && !healed.contains(&member) {
+            cluster.kill_and_hold(member, /* power_cut */ false);
+        }
     }
 }
 
