@@ -13,6 +13,9 @@ use toml::Table;
 /// The settings that other steps minimize. Their defaults would make the run larger again.
 const SIZES: [&str; 6] = ["members", "clients", "operations", "keys", "probe_ms", "weights"];
 
+/// The shortest election timeout that the server accepts, in heartbeat intervals.
+const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
+
 /// The path to a setting in a plan file, such as `["options", "flags", "log-level"]`.
 type Setting = Vec<String>;
 
@@ -131,6 +134,10 @@ impl Search<'_> {
         // The result must be a valid plan file. With fewer members or less time, a fault may name
         // a missing member, and a persistent degradation may no longer make sense.
         if Plan::from_toml(&plan.to_toml()).is_err() {
+            return false;
+        }
+        // The server rejects these timeouts, and that exit would pass for any other spurious one.
+        if plan.options.election_ms < HEARTBEATS_PER_ELECTION_MIN * plan.options.heartbeat_ms {
             return false;
         }
 
@@ -447,6 +454,20 @@ mod tests {
         expected.checkpoints.log_bytes = plan.options.checkpoints.log_bytes;
         assert_eq!(shrunk.options, expected);
         assert_eq!(shrunk.workload.timeout_ms, Workload::standard().timeout_ms);
+    }
+
+    #[test]
+    fn shrinking_keeps_timeouts_that_the_server_accepts() {
+        let mut plan = Plan::default();
+        plan.options.heartbeat_ms = 28;
+        plan.options.election_ms = 336;
+        let violation = Violation::new(Guarantee::NoSpuriousExit, None, "member 1 stopped");
+        let find_violation =
+            |plan: &Plan| (plan.options.election_ms == 336).then(|| violation.clone());
+
+        let shrunk = shrink(&plan, &violation, Duration::from_secs(600), &find_violation).plan;
+
+        assert_eq!(shrunk.options.heartbeat_ms, 28);
     }
 
     #[test]
