@@ -177,6 +177,8 @@ impl Node {
 
     /// Runs until the server stops.
     pub(crate) async fn run(mut self, mut inbox: mpsc::Receiver<Event>) {
+        // The core reports only changes, so the recovered term is not part of any `Ready`.
+        self.handles.status.update(|view| view.term = self.core.term());
         self.pause_apply_if_lost();
         // The process may have been killed while it was leaving.
         self.publish_membership();
