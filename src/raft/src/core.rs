@@ -346,15 +346,14 @@ impl RaftCore {
     /// The next write updates the on-disk log to match.
     ///
     /// `term`, `conf_state` and the `removed` members are as of `index`. `sender_term` is the
-    /// sender's current term, read after it took the snapshot. Releases up to 1.0.0-rc.1 do not
-    /// send it.
+    /// sender's current term, read after it took the snapshot.
     pub fn install_snapshot(
         &mut self,
         index: Index,
         term: Term,
         conf_state: ConfState,
         removed: BTreeSet<NodeId>,
-        sender_term: Option<Term>,
+        sender_term: Term,
     ) {
         if self.state.log.conflicts_with_committed(index, term) {
             return self.halt_on_conflicting_snapshot();
@@ -363,7 +362,7 @@ impl RaftCore {
         // The snapshot may have been committed as late as the sender's term, so adopt that term as
         // for any message (Raft paper, section 5.1). A campaign or leadership ends in any case,
         // because it rests on the log and the configuration that the snapshot replaces.
-        let newest_term = self.term().max(term).max(sender_term.unwrap_or(term));
+        let newest_term = self.term().max(term).max(sender_term);
         match self.role {
             Role::Follower(_) if newest_term == self.term() => {}
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {
@@ -610,13 +609,7 @@ mod tests {
         assert_eq!((core.term(), core.role()), (1, RoleKind::Candidate));
         assert!(core.prepare_install(9, 3));
 
-        core.install_snapshot(
-            9,
-            3,
-            core.conf_state().clone(),
-            [].into(),
-            /* sender_term */ None,
-        );
+        core.install_snapshot(9, 3, core.conf_state().clone(), [].into(), /* sender_term */ 3);
 
         // A vote for the first term arrives late and must not make this member a leader.
         let payload = Payload::VoteResponse { granted: true };
@@ -639,17 +632,11 @@ mod tests {
         core.step(Message { from: 2, to: 1, term: 1, payload });
         assert!(core.is_leader());
 
-        core.install_snapshot(
-            9,
-            1,
-            core.conf_state().clone(),
-            [].into(),
-            /* sender_term */ Some(1),
-        );
+        core.install_snapshot(9, 1, core.conf_state().clone(), [].into(), /* sender_term */ 1);
         assert_eq!(core.role(), RoleKind::Follower);
     }
 
-    /// An older release sends no term for an entry that it has compacted.
+    /// A leader sends no term for an acknowledged entry that it has already compacted.
     #[test]
     fn heartbeat_without_a_term_commits_nothing() {
         let mut core = one_of_three();

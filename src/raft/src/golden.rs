@@ -40,8 +40,6 @@ enum Command {
     Save(NodeId),
     /// Silently puts that copy back on a stopped node.
     Revert(NodeId),
-    /// Sends `Recover` for `Loss::Unknown` from the first node to the second, as 1.0.0-rc.1 does.
-    OldRecover(NodeId, NodeId),
     /// Silently erases a stopped node's log, term and vote.
     Wipe(NodeId),
     /// Prints one line for each node.
@@ -278,7 +276,7 @@ impl Group {
         let term = sender.term_at(index).expect("the last applied entry keeps its term");
         let conf = sender.conf_state().clone();
         let removed = sender.removed().clone();
-        let sender_term = Some(sender.term());
+        let sender_term = sender.term();
 
         if self.prepare_install(id, index, term) {
             self.call(id, |core| core.install_snapshot(index, term, conf, removed, sender_term));
@@ -445,10 +443,6 @@ impl goldenscript::Runner for Group {
             Command::Torn(id, commit) => self.node(id).durable.hard_state.commit = commit,
             Command::Save(id) => self.node(id).saved = self.node(id).durable.clone(),
             Command::Revert(id) => self.node(id).durable = self.node(id).saved.clone(),
-            Command::OldRecover(from, to) => {
-                let payload = Payload::Recover { nonce: 1, loss: Loss::Unknown };
-                self.receive(Message { from, to, term: 0, payload });
-            }
             Command::Wipe(id) => self.set_log(id, 0, &[]),
             Command::State => self.state(),
             Command::Sync(id) => {
@@ -507,9 +501,7 @@ impl goldenscript::Runner for Group {
             Command::Install(id, index, term) => {
                 let conf = self.node(1).durable.conf_state.clone();
                 if self.prepare_install(id, index, term) {
-                    self.call(id, |core| {
-                        core.install_snapshot(index, term, conf, [].into(), Some(term))
-                    });
+                    self.call(id, |core| core.install_snapshot(index, term, conf, [].into(), term));
                 }
             }
             Command::Timeout(id, member, ms) => {

@@ -105,12 +105,7 @@ impl State {
     }
 
     /// Responds to a recovering peer with our state.
-    pub(crate) fn handle_recover(&mut self, from: NodeId, nonce: u64, loss: Loss) {
-        // An older release would take a response as permission to vote again.
-        if loss == Loss::Unknown {
-            return self.report(Violation::UnrecoverablePeer { member: from });
-        }
-
+    pub(crate) fn handle_recover(&mut self, from: NodeId, nonce: u64) {
         let response = Payload::RecoverResponse {
             nonce,
             loss: self.recovery.loss,

@@ -69,7 +69,7 @@ impl RaftCore {
                 if let Role::Leader(leader) = &mut self.role {
                     leader.handle_recover(&self.state, from, nonce, loss);
                 }
-                self.state.handle_recover(from, nonce, loss);
+                self.state.handle_recover(from, nonce);
             }
             Payload::RecoverResponse { nonce, loss, last: (index, term), voters } => {
                 let sender = Voter { loss, last: EntryId { term, index } };

@@ -26,9 +26,6 @@ pub enum Violation {
     MajorityCorrupt,
     /// `follower` has halted and no longer participates.
     FollowerHalted { follower: NodeId, last_index: Index },
-    /// `member` is trying to recover from `Loss::Unknown`, as releases up to 1.0.0-rc.1 do. It gets
-    /// no response and never counts toward a quorum again.
-    UnrecoverablePeer { member: NodeId },
     /// `follower` has committed entries up to `index`, beyond the end of this leader's log.
     FollowerAhead { follower: NodeId, index: Index },
     /// `other` is a second leader in `term`.
@@ -46,7 +43,6 @@ impl Violation {
             | Violation::Diverged { .. }
             | Violation::UnknownLeader { .. } => true,
             Violation::MajorityCorrupt
-            | Violation::UnrecoverablePeer { .. }
             | Violation::FollowerHalted { .. }
             | Violation::FollowerAhead { .. }
             | Violation::TwoLeaders { .. }

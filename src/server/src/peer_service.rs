@@ -251,7 +251,6 @@ impl Peer for PeerService {
             is_state_untrusted,
             is_disk_full,
             is_draining,
-            process_id: 0,
             process,
             rollback_remaining_ms: rollback_remaining.map(|time| time.as_millis() as u64),
         }))

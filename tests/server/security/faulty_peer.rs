@@ -29,6 +29,7 @@ use tonic::Code;
 
 /// The faulty member's ID, which prefixes its request IDs.
 const SENDER: u64 = 7;
+const TOO_OLD: &str = "older than 1.0.0-rc.2";
 
 /// Generates Raft log requests from their descriptors, so new request types are covered
 /// automatically. Fields are often missing or set to extreme values.
@@ -149,14 +150,16 @@ fn header(status: &Value, from: u64) -> Option<PeerHeader> {
 
 /// A valid batch that forwards these requests to the leader of `term`.
 fn proposal(term: u64, entries: Vec<Bytes>) -> PeerBatch {
-    let payload = Some(raft_message::Payload::Propose(raftpb::Propose { entries }));
-    let messages = vec![RaftMessage { term, payload }.encode_to_vec().into()];
+    batch(term, raft_message::Payload::Propose(raftpb::Propose { entries }))
+}
+
+fn batch(term: u64, payload: raft_message::Payload) -> PeerBatch {
+    let messages = vec![RaftMessage { term, payload: Some(payload) }.encode_to_vec().into()];
     let batch = PeerBatch { messages, lane: raftpb::Lane::Bulk.into(), ..Default::default() };
     PeerBatch { checksum: Some(batch_checksum(&batch)), ..batch }
 }
 
-/// Acts as a peer that forwards a put in three invalid batches, none of which may be applied, and
-/// then in a valid one.
+/// Acts as a peer that sends invalid batches, none of which may be applied, and then a valid one.
 #[tokio::test]
 async fn batches_from_old_versions_or_without_a_checksum_are_rejected() {
     let cluster = start(1, &[]);
@@ -170,24 +173,78 @@ async fn batches_from_old_versions_or_without_a_checksum_are_rejected() {
     let valid = proposal(number(&status["raftTerm"]), vec![put]);
     let first = PeerBatch { header: header(&status, SENDER), ..Default::default() };
 
-    // `of_0_4` and `of_0_5` imitate the batches of releases 0.4 and 0.5.
+    // These imitate releases 0.4, 0.5 and, after the loss of its vote, 1.0.0-rc.1.
     let without_checksum = PeerBatch { checksum: None, ..valid.clone() };
     let of_0_4 = PeerBatch { lane: 0, ..without_checksum.clone() };
     let of_0_5 = PeerBatch { is_too_old: true, ..valid.clone() };
-    for (batch, reason) in [
-        (without_checksum, "corrupted"),
-        (of_0_4, "older than 0.6.0"),
-        (of_0_5, "older than 0.6.0"),
-    ] {
+    let recover = raftpb::Recover { nonce: 1, loss: Some(raftpb::Loss { last: None }) };
+    let of_rc_1 = batch(0, raft_message::Payload::Recover(recover));
+    for (batch, reason) in
+        [(without_checksum, "corrupted"), (of_0_4, TOO_OLD), (of_0_5, TOO_OLD), (of_rc_1, TOO_OLD)]
+    {
         let error = peer.messages(futures::stream::iter([first.clone(), batch])).await.unwrap_err();
         assert!(error.message().contains(reason), "{error}");
     }
-    cluster.wait_for_log(0, "older than 0.6.0", WAIT).await;
+    cluster.wait_for_log(0, TOO_OLD, WAIT).await;
 
     // The store starts at revision 1, so only this put and the client's have been applied.
     peer.messages(futures::stream::iter([first, valid])).await.unwrap();
     let response = client.ok("Put", json!({"key": "a2V5"})).await;
     assert_eq!(number(&response["header"]["revision"]), 3);
+}
+
+/// Acts as a leader that offers a snapshot, and sends it without a term as 1.0.0-rc.1 does.
+#[tokio::test]
+async fn snapshot_without_a_term_is_rejected() {
+    let mut cluster = start(2, &[]);
+    let addresses = cluster.addresses();
+    let status = Client::new(&addresses[0].0).ok("Status", json!({})).await;
+    let leader = Client::new(&addresses[1].0).ok("Status", json!({})).await;
+    cluster.kill(1).unwrap();
+
+    let voters = [&status, &leader].map(|status| number(&status["header"]["memberId"]));
+    let header = header(&status, voters[1]);
+    let term = number(&status["raftTerm"]) + 100;
+    let offer =
+        raftpb::SnapshotOffer { index: 1000, term, voters: voters.into(), learners: vec![] };
+    let batches = [
+        PeerBatch { header: header.clone(), ..Default::default() },
+        batch(term, raft_message::Payload::Snapshot(offer)),
+    ];
+    let chunks = [
+        raftpb::PushedChunk { header, ..Default::default() },
+        raftpb::PushedChunk { chunk: Some(raftpb::SnapshotChunk::default()), ..Default::default() },
+    ];
+
+    let mut peer = PeerClient::connect(addresses[0].1.clone()).await.unwrap();
+    let is_rejected = async || {
+        peer.messages(futures::stream::iter(batches.clone())).await.unwrap();
+        let pushed = peer.push_snapshot(futures::stream::iter(chunks.clone())).await;
+        let mut requests = pushed.unwrap().into_inner();
+        while let Ok(Some(_)) = requests.message().await {}
+        cluster.log(0).unwrap().contains(TOO_OLD)
+    };
+    eventually_async(WAIT, "the snapshot is rejected", is_rejected).await;
+}
+
+/// Peers would reject the snapshots of a member that reports no term.
+#[tokio::test]
+async fn restarted_member_reports_its_term_before_any_election() {
+    let mut cluster = start(2, &[]);
+    let client_url = cluster.endpoints().remove(0);
+    let term = number(&Client::new(&client_url).ok("Status", json!({})).await["raftTerm"]);
+    cluster.kill(1).unwrap();
+    cluster.kill(0).unwrap();
+
+    let no_campaign = ["--election-timeout=50000", "--initial-election-tick-advance=false"];
+    cluster.spawn_with(0, &no_campaign).unwrap();
+    cluster.wait_for_log(0, "peer is not running yet", WAIT).await;
+
+    let has_term = async || {
+        let page = http::get_async(&client_url, "/status").await.body;
+        serde_json::from_str::<Value>(&page).unwrap()["term"].as_u64() >= Some(term)
+    };
+    eventually_async(Duration::from_secs(20), "the member reports its term", has_term).await;
 }
 
 /// Also exercises the tasks around the state machine, checkpointing and restart with such requests.

@@ -185,7 +185,7 @@ impl Member {
         let PendingInstall { state, sender_term, .. } = self.install.take().expect("checked above");
         let Manifest { index, term, ref conf, ref removed } = state;
         self.disk.put_manifest(state.clone());
-        core.install_snapshot(index, term, conf.clone(), removed.clone(), Some(sender_term));
+        core.install_snapshot(index, term, conf.clone(), removed.clone(), sender_term);
         self.dispatched = index;
         self.last_written = core.last_index();
         self.machine = state;

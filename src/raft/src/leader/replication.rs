@@ -111,9 +111,6 @@ impl Leader {
     /// Handles a `Recover` request from a follower that lost entries. For each new recovery
     /// attempt, the leader resets the follower's progress, so that it sends those entries again.
     pub(crate) fn handle_recover(&mut self, state: &State, from: NodeId, nonce: u64, loss: Loss) {
-        if loss == Loss::Unknown {
-            return self.follower_halted(from);
-        }
         let Some(progress) = self.progress.get_mut(&from) else { return };
 
         // If the follower has acknowledged more than it knows of, the request is late or comes from

@@ -26,7 +26,6 @@ use crate::metrics::hex;
 use crate::settings::KeyMemoryExceeded;
 use crate::transport::peer::Peer;
 use crate::transport::pushes::Chunks;
-use crate::transport::wire;
 use bytes::{Buf, Bytes, BytesMut};
 use detcd_env::recorder;
 use detcd_env::recorder::Transfer as Step;
@@ -50,6 +49,10 @@ const ATTEMPTS_MAX: u32 = 20;
 const QUICK_ATTEMPTS_MAX: u32 = 3;
 /// The largest valid manifest. A manifest takes a few kilobytes plus the leases.
 const MANIFEST_BYTES_MAX: u64 = 1 << 30;
+/// Why a chunk without a term is rejected. 1.0.0-rc.2 also omits the term after a restart, until it
+/// campaigns or finds a leader.
+const NO_TERM: &str = "the snapshot has no term: if the sender runs a version of detcd older than \
+    1.0.0-rc.2, upgrade it (docs/operations/upgrades.md)";
 
 /// Why a transfer ended without a checkpoint.
 enum FetchError {
@@ -290,7 +293,7 @@ struct Received {
     state: StateMachine,
     /// The data files that hold its records.
     metas: Vec<DataFileMeta>,
-    sender_term: Option<Term>,
+    sender_term: Term,
 }
 
 /// Fetches a checkpoint, with retries. Returns false after too many attempts
@@ -377,8 +380,8 @@ struct Transfer {
     files: Vec<Arc<DataFile>>,
     /// Writes the data file that is arriving now.
     receiver: Option<DataFileReceiver>,
-    /// The sender's Raft term when it sent the last chunk. Older releases do not send it.
-    sender_term: Option<Term>,
+    /// The sender's Raft term when it sent the last chunk.
+    sender_term: Term,
 }
 
 impl Transfer {
@@ -536,6 +539,9 @@ async fn fetch(
         if crc32c::crc32c(&data) != crc32c {
             return Err(FetchError::Transfer(format!("bad chunk checksum at offset {offset}")));
         }
+        if term == 0 {
+            return Err(FetchError::Transfer(NO_TERM.to_string()));
+        }
 
         // The sender starts over at offset 0 if it can't resume the same checkpoint.
         if offset == 0 && transfer.received > 0 {
@@ -554,7 +560,7 @@ async fn fetch(
         // An empty chunk marks the end.
         if data.is_empty() {
             sender.transfer_succeeded();
-            transfer.sender_term = wire::nonzero(term);
+            transfer.sender_term = term;
             if !transfer.is_complete() {
                 return Err(FetchError::Transfer("sender ended the transfer early".to_string()));
             }

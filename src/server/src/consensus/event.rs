@@ -125,7 +125,7 @@ pub(crate) struct Replacement {
     /// The data files that hold its records. They are already open in the data file table.
     pub(crate) files: Vec<DataFileMeta>,
     /// The Raft term of the member that sent it.
-    pub(crate) sender_term: Option<Term>,
+    pub(crate) sender_term: Term,
     pub(crate) done: oneshot::Sender<()>,
 }
 
@@ -135,6 +135,6 @@ pub(crate) struct Installed {
     pub(crate) conf_state: ConfState,
     pub(crate) removed: BTreeSet<NodeId>,
     pub(crate) members: Vec<raftpb::Member>,
-    pub(crate) sender_term: Option<Term>,
+    pub(crate) sender_term: Term,
     pub(crate) done: oneshot::Sender<()>,
 }

@@ -85,12 +85,6 @@ impl Violations {
                  trusted. See its log output for instructions ({RUNBOOK})",
                 self.state.describe_member(follower)
             ),
-            Violation::UnrecoverablePeer { member } => format!(
-                "member {} runs an older release, and has lost its vote or the end of its log. It \
-                 no longer counts toward quorum, and must be replaced before the upgrade continues \
-                 ({RUNBOOK})",
-                self.state.describe_member(member)
-            ),
             Violation::FollowerAhead { follower, index } => format!(
                 "member {} has committed entry {index}, which this leader lacks: the cluster has \
                  lost acknowledged writes. Keep that member's data directory ({RUNBOOK})",

@@ -7,7 +7,7 @@
 use super::batch::BatchReader;
 use super::peer::{Peer, StreamKind};
 use super::peer_log::TOO_OLD;
-use super::wire;
+use super::wire::{self, DecodeError};
 use crate::consensus::Event;
 use bytes::Bytes;
 use detcd_env::MonotonicTime;
@@ -43,8 +43,7 @@ impl Incoming {
     ) -> Result<(), Status> {
         let lane = batch.lane();
         if batch.is_too_old || lane == Lane::NoLane {
-            peer.log.too_old();
-            return Err(Status::failed_precondition(TOO_OLD));
+            return Err(reject_too_old(peer));
         }
 
         let now = peer.handles.context.clock.now();
@@ -88,6 +87,12 @@ fn check_bulk_lane(peer: &Peer, opened: MonotonicTime, now: MonotonicTime) -> Re
     Err(reconnect(peer, reason))
 }
 
+/// Logs that the peer's version is not supported, and returns the status that tells the peer.
+fn reject_too_old(peer: &Peer) -> Status {
+    peer.log.too_old();
+    Status::failed_precondition(TOO_OLD)
+}
+
 /// Counts and logs a receive failure, and returns the status that makes the dialer reconnect.
 fn reconnect(peer: &Peer, reason: String) -> Status {
     peer.count_receive_failure();
@@ -103,9 +108,13 @@ async fn deliver(peer: &Peer, encoded: Vec<Bytes>) -> Result<(), Status> {
     let own_id = peer.handles.context.settings.member_id;
     let mut messages = Vec::with_capacity(encoded.len());
     for message in encoded {
-        let Some(message) = wire::decode(peer.id, own_id, message) else {
-            peer.count_receive_failure();
-            continue;
+        let message = match wire::decode(peer.id, own_id, message) {
+            Ok(message) => message,
+            Err(DecodeError::TooOld) => return Err(reject_too_old(peer)),
+            Err(DecodeError::Invalid) => {
+                peer.count_receive_failure();
+                continue;
+            }
         };
 
         if matches!(message.payload, Payload::HeartbeatResponse { .. }) {

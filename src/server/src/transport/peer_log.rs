@@ -21,8 +21,8 @@ pub const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// scripts in Bitnami's image search the log for this etcd message.
 pub(crate) const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
 /// Why a peer's messages are rejected. Both members log it, so it must make sense on either side.
-pub(super) const TOO_OLD: &str =
-    "the sender runs a version of detcd older than 0.6.0: upgrade it to 0.6.0 first";
+pub(super) const TOO_OLD: &str = "the sender runs a version of detcd older than 1.0.0-rc.2: \
+    upgrade it (docs/operations/upgrades.md)";
 /// A failure is logged when it has lasted this many election timeouts. Members rarely start at the
 /// same moment.
 const LOG_DELAY_ELECTIONS: u32 = 2;

@@ -8,6 +8,15 @@ use detcd_raft::{ConfState, Entry, EntryKind, Index, Loss, Message, NodeId, Payl
 use detcd_state::apply::validation;
 use prost::Message as _;
 
+/// Why a peer's message can't be passed to the Raft core.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum DecodeError {
+    /// The message is malformed, is of an unknown kind, or has an invalid proposal.
+    Invalid,
+    /// Only releases before 1.0.0-rc.2 send such a message.
+    TooOld,
+}
+
 /// The approximate size of a message on the wire.
 pub(crate) fn size_bytes(message: &Message) -> usize {
     const FIXED_BYTES: usize = 32;
@@ -110,15 +119,15 @@ fn encode_payload(payload: Payload) -> Wire {
     }
 }
 
-/// Decodes a message; `None` if this member does not know its kind, or can't read its proposals.
-pub(crate) fn decode(from: NodeId, to: NodeId, message: Bytes) -> Option<Message> {
-    let message = pb::RaftMessage::decode(message).ok()?;
-    let payload = decode_payload(from, message.payload?)?;
-    Some(Message { from, to, term: message.term, payload })
+/// Decodes a message that was received on a stream from `from` to `to`.
+pub(super) fn decode(from: NodeId, to: NodeId, message: Bytes) -> Result<Message, DecodeError> {
+    let message = pb::RaftMessage::decode(message).map_err(|_| DecodeError::Invalid)?;
+    let payload = decode_payload(from, message.payload.ok_or(DecodeError::Invalid)?)?;
+    Ok(Message { from, to, term: message.term, payload })
 }
 
-fn decode_payload(from: NodeId, payload: Wire) -> Option<Payload> {
-    Some(match payload {
+fn decode_payload(from: NodeId, payload: Wire) -> Result<Payload, DecodeError> {
+    Ok(match payload {
         Wire::PreVote(wire) => {
             Payload::PreVote { last_index: wire.last_index, last_term: wire.last_term }
         }
@@ -136,15 +145,17 @@ fn decode_payload(from: NodeId, payload: Wire) -> Option<Payload> {
             prev_index: wire.prev_index,
             prev_term: wire.prev_term,
             commit: wire.commit,
-            entries: wire.entries.into_iter().map(decode_entry).collect::<Option<_>>()?,
+            entries: wire.entries.into_iter().map(decode_entry).collect::<Result<_, _>>()?,
         },
         Wire::AppendResponse(wire) => {
             Payload::AppendResponse { index: wire.index, reject: decode_hint(wire) }
         }
-        Wire::Recover(wire) => Payload::Recover { nonce: wire.nonce, loss: decode_loss(wire.loss) },
+        Wire::Recover(wire) => {
+            Payload::Recover { nonce: wire.nonce, loss: decode_loss(wire.loss)? }
+        }
         Wire::RecoverResponse(wire) => Payload::RecoverResponse {
             nonce: wire.nonce,
-            loss: decode_loss(wire.loss),
+            loss: decode_loss(wire.loss)?,
             last: (wire.last_index, wire.last_term),
             voters: wire.voters.into_iter().collect(),
         },
@@ -161,7 +172,7 @@ fn decode_payload(from: NodeId, payload: Wire) -> Option<Payload> {
             let is_valid =
                 |data| validation::check_forwarded(data).is_some_and(|id| is_id_of(from, id));
             if !wire.entries.iter().all(is_valid) {
-                return None;
+                return Err(DecodeError::Invalid);
             }
             Payload::Propose { entries: wire.entries }
         }
@@ -181,7 +192,7 @@ fn decode_payload(from: NodeId, payload: Wire) -> Option<Payload> {
 }
 
 /// Decodes an optional term or index, for which the peer protocol uses 0 as "none".
-pub(crate) fn nonzero(number: u64) -> Option<u64> {
+fn nonzero(number: u64) -> Option<u64> {
     (number != 0).then_some(number)
 }
 
@@ -194,25 +205,23 @@ fn decode_hint(response: pb::AppendResponse) -> Option<RejectHint> {
     response.rejected.then_some(RejectHint { index: response.hint_index, term: response.hint_term })
 }
 
-/// Encodes what a damaged log has lost: `None` for nothing, and no `last` if the extent is unknown.
+/// Encodes what a damaged log has lost, or `None` for nothing.
 fn encode_loss(loss: Loss) -> Option<pb::Loss> {
-    let last = match loss {
-        Loss::None => return None,
+    match loss {
+        Loss::None => None,
         Loss::Entries { term, index } => {
-            Some(pb::LogPosition { last_index: index, last_term: term })
+            Some(pb::Loss { last: Some(pb::LogPosition { last_index: index, last_term: term }) })
         }
-        Loss::Unknown => None,
-    };
-    Some(pb::Loss { last })
+        Loss::Unknown => unreachable!("a member with an unknown loss does not start"),
+    }
 }
 
-/// Decodes what a damaged log has lost. A loss without `last` has an unknown extent.
-fn decode_loss(loss: Option<pb::Loss>) -> Loss {
-    let Some(loss) = loss else { return Loss::None };
-    match loss.last {
-        Some(last) => Loss::Entries { term: last.last_term, index: last.last_index },
-        None => Loss::Unknown,
-    }
+/// Decodes what a damaged log has lost. A peer that omits `last` must get no response, which it
+/// would take as permission to vote again.
+fn decode_loss(loss: Option<pb::Loss>) -> Result<Loss, DecodeError> {
+    let Some(loss) = loss else { return Ok(Loss::None) };
+    let last = loss.last.ok_or(DecodeError::TooOld)?;
+    Ok(Loss::Entries { term: last.last_term, index: last.last_index })
 }
 
 fn encode_entry(entry: Entry) -> pb::Entry {
@@ -223,12 +232,12 @@ fn encode_entry(entry: Entry) -> pb::Entry {
     pb::Entry { term: entry.term, index: entry.index, kind: kind.into(), data: entry.data }
 }
 
-fn decode_entry(entry: pb::Entry) -> Option<Entry> {
-    let kind = match pb::EntryKind::try_from(entry.kind).ok()? {
+fn decode_entry(entry: pb::Entry) -> Result<Entry, DecodeError> {
+    let kind = match pb::EntryKind::try_from(entry.kind).map_err(|_| DecodeError::Invalid)? {
         pb::EntryKind::Normal => EntryKind::Normal,
         pb::EntryKind::ConfChange => EntryKind::ConfChange,
     };
-    Some(Entry { term: entry.term, index: entry.index, kind, data: entry.data })
+    Ok(Entry { term: entry.term, index: entry.index, kind, data: entry.data })
 }
 
 #[cfg(test)]
@@ -248,7 +257,7 @@ mod tests {
     fn is_accepted_with_id(id: u64, op: Op) -> bool {
         let entries = vec![request::encode(id, &Identity::Anonymous, op)];
         let message = Message { from: 1, to: 2, term: 1, payload: Payload::Propose { entries } };
-        decode(1, 2, encode(message)).is_some()
+        decode(1, 2, encode(message)).is_ok()
     }
 
     #[test]
