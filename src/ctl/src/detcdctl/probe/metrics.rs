@@ -2,16 +2,6 @@
 
 use detcd_client::{Client, Connector};
 
-/// Metric names and labels that changed after 0.7.0, as `(old, new)`. During a rolling upgrade,
-/// some members still report the old ones.
-const RENAMED: [(&str, &str); 5] = [
-    ("detcd_damaged_runs", "detcd_corrupt_data_files"),
-    ("detcd_certificate_end_timestamp_seconds", "detcd_certificate_expiry_timestamp_seconds"),
-    ("detcd_client_calls", "detcd_client_requests"),
-    ("action=\"refused\"", "action=\"rejected\""),
-    ("client=\"stranger:", "client=\"unauthenticated:"),
-];
-
 /// The metrics that have a `client` label.
 const PER_CLIENT: [&str; 3] =
     ["detcd_client_bytes{", "detcd_client_requests{", "detcd_client_limited{"];
@@ -27,11 +17,7 @@ pub(crate) struct Metrics {
 
 impl Metrics {
     pub(crate) fn parse(text: &str) -> Metrics {
-        let mut text = text.to_string();
-        for (old, new) in RENAMED {
-            text = text.replace(old, new);
-        }
-        Metrics { text, date: None }
+        Metrics { text: text.to_string(), date: None }
     }
 
     pub(crate) async fn read(connector: &Connector) -> anyhow::Result<Metrics> {
@@ -202,17 +188,5 @@ mod tests {
         );
         assert_eq!(times.since(&times).quantile(0.5), None);
         assert_eq!(times.since(&Histogram::default()).quantile(0.5), Some(0.1));
-    }
-
-    #[test]
-    fn metrics_of_version_0_7_are_found_under_their_new_names() {
-        let metrics = Metrics::parse(
-            "detcd_damaged_runs 2\n\
-             detcd_client_limited{action=\"refused\",client=\"stranger:10.0.0.7\"} 1\n",
-        );
-
-        assert_eq!(metrics.value("detcd_corrupt_data_files"), Some(2.0));
-        let limited: Vec<_> = metrics.limited_clients().collect();
-        assert_eq!(limited, [("unauthenticated:10.0.0.7", "rejected")]);
     }
 }

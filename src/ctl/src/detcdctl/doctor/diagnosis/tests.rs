@@ -178,7 +178,7 @@ fn reports_evicted_clients_but_not_delayed_ones() {
 #[test]
 fn reports_expired_certificate() {
     let probes =
-        cluster_with_metrics_on_m2("detcd_certificate_end_timestamp_seconds{file=\"a\"} 900");
+        cluster_with_metrics_on_m2("detcd_certificate_expiry_timestamp_seconds{file=\"a\"} 900");
     assert_reports(&probes, "certificate in --a expired on 1970-01-01 00:15:00 UTC");
 }
 
