@@ -187,9 +187,6 @@ fn another_cluster_at_the_same_address_is_archived_only_on_request() -> Result<(
     testbed.check_restore_fails("--at 2", EXIT_FAILURE, "--generation")?;
     assert_eq!(read_snapshot(&testbed.restore("--generation 1")?)?, old.keys);
     assert_eq!(read_snapshot(&testbed.restore("--generation 2")?)?, new.keys);
-
-    // Scripts may still use the flag's older name.
-    assert_eq!(read_snapshot(&testbed.restore("--timeline 1")?)?, old.keys);
     Ok(())
 }
 

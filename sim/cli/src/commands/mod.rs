@@ -106,7 +106,6 @@ enum Command {
         dir: PathBuf,
     },
     /// Fuzz the Raft core alone, until the first failure
-    #[command(alias = "ring")]
     RaftFuzz(Seeds),
     /// Check that an aged store costs about as much as a fresh one
     Aging {

@@ -1,7 +1,7 @@
 //! `backup`: writes backups to a directory, verifies each one, and optionally prunes old ones.
 
 use crate::backups::{PREFIX, SUFFIX, list, revision_of};
-use crate::detcdctl::archive::{continuous, target};
+use crate::detcdctl::archive::target;
 use crate::detcdctl::args::exactly;
 use crate::detcdctl::commands::snapshot;
 use crate::detcdctl::failure::{Failure, Result};
@@ -10,7 +10,7 @@ use crate::detcdctl::options::Options;
 use crate::detcdctl::partial_file::{PartialFile, Reservation};
 use crate::help::positionals;
 use crate::local_error::prefixed;
-use clap::{Arg, Args};
+use clap::Args;
 use detcd_client::Client;
 use detcd_config::duration;
 use detcd_env::RealDisk;
@@ -49,40 +49,22 @@ Examples:
 /// Save a snapshot to a backup directory and verify it.
 #[derive(Args)]
 #[command(help_template = positionals(&[("<DIR>", "Directory to store backups in")]))]
-#[command(after_help = AFTER_HELP, mut_args(hide_archiver_flag))]
+#[command(after_help = AFTER_HELP)]
 pub(crate) struct Backup {
     #[arg(hide = true)]
     words: Vec<String>,
     /// Delete all but this many of the newest backups, or none with 0.
-    #[arg(long, value_name = "COUNT", default_value_t = 0, conflicts_with = "continuous")]
+    #[arg(long, value_name = "COUNT", default_value_t = 0)]
     keep: i64,
     /// Keep running and take a backup at this interval, such as 6h or 30m.
-    #[arg(long, value_name = "DURATION", default_value = "", conflicts_with = "continuous")]
+    #[arg(long, value_name = "DURATION", default_value = "")]
     every: String,
-    /// Alias for `archive run`, kept for existing scripts.
-    #[arg(long, hide = true)]
-    continuous: bool,
-    #[command(flatten)]
-    archiver: continuous::Flags,
-}
-
-/// Hides `arg` if `backup` accepts it only for the `--continuous` alias.
-fn hide_archiver_flag(arg: Arg) -> Arg {
-    match arg.get_id().as_str() {
-        "retention" | "flush_every" | "base_every" | "verify_every" | "listen_metrics"
-        | "allow_new_cluster" => arg.hide(true).requires("continuous"),
-        "scratch_dir" => arg.hide(true),
-        _ => arg,
-    }
 }
 
 /// Runs `backup`, once or periodically. `root` is the program's clap command, which the hint after
 /// a failed backup may refer to.
 pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command) -> Result<()> {
     let [dir] = exactly(args.words, "backup requires exactly one directory")?;
-    if args.continuous {
-        return continuous::run(&dir, args.archiver, options).await;
-    }
     if target::is_url(&dir) {
         return Err(Failure::usage("the target must be a directory; for S3, use `archive run`"));
     }

@@ -21,7 +21,6 @@ use anyhow::{Result, bail};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use detcd_env::RealDisk;
 use detcd_storage::{FORCE_FILE, FileReport, verify};
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -40,12 +39,6 @@ struct Cli {
 enum Command {
     /// Print the version.
     Version,
-    /// Alias for `detcdctl backup`, kept for existing scripts.
-    #[command(hide = true)]
-    Backup {
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-        words: Vec<String>,
-    },
     /// Print an example configuration file with all settings.
     ExampleConfig,
     /// Inspect and restore etcd-format snapshots.
@@ -54,9 +47,6 @@ enum Command {
     Hashkv(Hashkv),
     Defrag(Defrag),
     Triage(triage::Triage),
-    /// Alias for `set-aside move`, kept for existing scripts.
-    #[command(hide = true)]
-    MoveAside(move_aside::MoveAside),
     /// Check a stopped member's files for corruption.
     Verify {
         /// Path to the member's data directory.
@@ -76,7 +66,6 @@ enum Command {
         data_dir: PathBuf,
     },
     Salvage(salvage::Salvage),
-    #[command(alias = "check")]
     CheckConfig(check_config::CheckConfig),
     Timeline(timeline::Timeline),
     /// Inspect a member's write-ahead log (WAL).
@@ -112,15 +101,11 @@ async fn run() -> Result<()> {
             version::print_compatible("etcdutl");
             version::print_release();
         }
-        Command::Backup { words } => backup(&words)?,
         Command::ExampleConfig => print!("{}", detcd_config::flags::example()),
         Command::Snapshot(args) => backups::snapshot(args, format).await?,
         Command::Hashkv(args) => backups::print_hash(&args, format).await?,
         Command::Defrag(args) => backups::defrag(&args)?,
         Command::Triage(args) => triage::triage(&args).await?,
-        Command::MoveAside(args) => {
-            move_aside::move_aside(&args).await?;
-        }
         Command::Verify { data_dir } => verify_member(&data_dir).await?,
         Command::ForceNewCluster { data_dir } => force_new_cluster(&data_dir).await?,
         Command::Salvage(args) => salvage::salvage(&args).await?,
@@ -130,14 +115,6 @@ async fn run() -> Result<()> {
         Command::SetAside(args) => set_aside::run(&args).await?,
     }
     Ok(())
-}
-
-/// Replaces this process by `detcdctl backup`, from the same directory. Returns only on an error.
-fn backup(words: &[String]) -> Result<()> {
-    let own = std::env::current_exe()?;
-    let client = own.with_file_name("detcdctl");
-    let error = std::process::Command::new(&client).arg("backup").args(words).exec();
-    Err(prefixed(client.display(), error))
 }
 
 /// Creates the marker file that a running member with `--statefulset` watches for.

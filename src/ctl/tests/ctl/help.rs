@@ -11,7 +11,7 @@ const PLACEHOLDERS: &str = "ADDRESS ARCHIVE BOOL BYTES COMMAND COUNT DIR DURATIO
     PREFIX REVISION SECONDS SIZE TIME TOKEN URLS USER";
 
 /// Builds a command from a line that starts with `detcdctl` or `detcdutl`.
-pub(crate) fn tool(line: &str) -> Command {
+fn tool(line: &str) -> Command {
     let mut args = line.split(' ');
     let mut command = Command::new(match args.next() {
         Some("detcdctl") => env!("CARGO_BIN_EXE_detcdctl"),
@@ -22,7 +22,7 @@ pub(crate) fn tool(line: &str) -> Command {
     command
 }
 
-pub(crate) fn page(command: &str) -> String {
+fn page(command: &str) -> String {
     tool(command).arg("-h").run().into_result().unwrap()
 }
 
@@ -124,4 +124,16 @@ fn common_commands_show_required_arguments_and_an_example() {
         assert!(page.contains(&format!("Usage: {command} {arguments}\n")), "{page}");
         assert!(page.contains(&format!("Examples:\n  {command} ")), "{page}");
     }
+}
+
+/// `packaging/detcd.yaml` can't be changed, and it abbreviates `check-config`. A second command
+/// that starts with `check` would make the abbreviation ambiguous.
+#[test]
+fn command_in_the_packaged_config_works() {
+    let config = "../../packaging/detcd.yaml";
+    let command = "detcdutl check --config-file";
+    assert!(std::fs::read_to_string(config).unwrap().contains(command));
+
+    let output = tool(command).arg(config).run();
+    assert!(output.combined().contains("no security warnings"), "{output}");
 }

@@ -5,7 +5,6 @@
 //! format. `REWRITE=1` records it from `detcdctl`, so it only detects changes. The comparison with
 //! `etcdctl` is in `tests/external/clients/etcdctl`.
 
-mod aliases;
 mod backup_compaction;
 mod backup_memory;
 mod backup_stale;

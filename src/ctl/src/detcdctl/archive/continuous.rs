@@ -45,14 +45,7 @@ Examples:
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct Run {
     /// Archive location: a directory or s3://BUCKET/PREFIX.
-    pub(super) archive: String,
-    #[command(flatten)]
-    pub(super) flags: Flags,
-}
-
-/// The archiver's flags.
-#[derive(Args)]
-pub(crate) struct Flags {
+    archive: String,
     /// Point-in-time recovery window. Time during which the archiver is down does not count.
     #[arg(long, default_value = "7d", value_parser = time_args::period, value_name = "DURATION")]
     retention: Duration,
@@ -76,25 +69,22 @@ pub(crate) struct Flags {
     scratch: Scratch,
 }
 
-pub(crate) async fn run(target: &str, flags: Flags, options: &Options) -> Result<()> {
-    if flags.flush_every < Settings::default().poll_interval {
+pub(super) async fn run(args: Run, options: &Options) -> Result<()> {
+    if args.flush_every < Settings::default().poll_interval {
         return Err(Failure::usage("--flush-every must be at least 1s"));
     }
 
     let reporter = Arc::new(Reporter::queued()?);
-    let result = run_archiver(target, flags, options, &reporter).await;
+    let result = run_archiver(args, options, &reporter).await;
     reporter.flush();
     result
 }
 
-async fn run_archiver(
-    target: &str,
-    flags: Flags,
-    options: &Options,
-    reporter: &Arc<Reporter>,
-) -> Result<()> {
+async fn run_archiver(args: Run, options: &Options, reporter: &Arc<Reporter>) -> Result<()> {
+    let target = args.archive.as_str();
+
     // Fail fast on an invalid target. Later store failures are treated as outages and retried.
-    let mut archive = target::open_to_write(target, flags.scratch).await?;
+    let mut archive = target::open_to_write(target, args.scratch).await?;
     archive.catalog().await?;
     let scratch_dir = archive.scratch_dir.clone();
 
@@ -108,18 +98,18 @@ async fn run_archiver(
 
     let defaults = Settings::default();
     let settings = Settings {
-        retention: flags.retention,
-        flush_interval: flags.flush_every,
-        base_interval: flags.base_every,
-        maintenance_interval: defaults.maintenance_interval.min(flags.base_every),
-        allow_new_cluster: flags.allow_new_cluster,
+        retention: args.retention,
+        flush_interval: args.flush_every,
+        base_interval: args.base_every,
+        maintenance_interval: defaults.maintenance_interval.min(args.base_every),
+        allow_new_cluster: args.allow_new_cluster,
         ..defaults
     };
     let clock = Arc::new(RealClock::new());
     let archiver = Archiver::new(archive, options.client.clone(), clock.clone(), settings);
-    let monitoring = Arc::new(Monitoring::new(archiver.clone(), clock, flags.flush_every));
+    let monitoring = Arc::new(Monitoring::new(archiver.clone(), clock, args.flush_every));
 
-    if let Some(address) = &flags.listen_metrics {
+    if let Some(address) = &args.listen_metrics {
         let listener = listen(address).await;
         let listener = listener
             .map_err(|error| Failure::usage(format!("--listen-metrics {address}: {error}")))?;
@@ -127,12 +117,12 @@ async fn run_archiver(
     }
 
     let verifier = Verifier { target, scratch_dir: &scratch_dir, archiver: &archiver, reporter };
-    let verification = verifier.run(flags.verify_every, &monitoring);
+    let verification = verifier.run(args.verify_every, &monitoring);
     tokio::select! {
         biased;
         result = stop_on_signal(&archiver) => result?,
         result = archiver.run() => result?,
-        failure = verification, if !flags.verify_every.is_zero() => return Err(failure),
+        failure = verification, if !args.verify_every.is_zero() => return Err(failure),
     }
 
     let status = archiver.status();

@@ -42,7 +42,7 @@ struct Selection {
     #[arg(long)]
     keys_only: bool,
     /// Generation to use if the time or revision is ambiguous (see `archive list`).
-    #[arg(long, alias = "timeline")]
+    #[arg(long)]
     generation: Option<i64>,
     #[command(flatten)]
     decoder: Decoder,

@@ -3,7 +3,7 @@
 //! The logic lives in `detcd-archive`. This module provides the flags, the output, and the parts
 //! that can't be simulated: S3 and the health and metrics endpoint.
 
-pub(crate) mod continuous;
+mod continuous;
 mod errors;
 pub(crate) mod history;
 mod inspect;
@@ -38,7 +38,7 @@ pub(crate) enum Command {
 /// Runs an `archive` subcommand. Only `archive run` needs a server or modifies the archive.
 pub(crate) async fn run(command: Command, options: &Options) -> Result<()> {
     match command {
-        Command::Run(args) => continuous::run(&args.archive, args.flags, options).await,
+        Command::Run(args) => continuous::run(args, options).await,
         Command::List(args) => list::run(args, options.output).await,
         Command::Get(args) => inspect::get(args, options.output).await,
         Command::Diff(args) => inspect::diff(args, options.output).await,

@@ -35,7 +35,7 @@ pub(crate) struct Restore {
     #[arg(long, value_name = "MOMENT", default_value = "latest", value_parser = time_args::point)]
     at: RecoveryPoint,
     /// Generation to use if the time or revision is ambiguous (see `archive list`).
-    #[arg(long, alias = "timeline")]
+    #[arg(long)]
     generation: Option<i64>,
     /// Write the snapshot even if it disables authentication, or lacks a change to users or roles.
     #[arg(long)]

@@ -51,7 +51,7 @@ pub(crate) struct Flags {
     #[arg(long)]
     archive: Option<String>,
     /// Read from this archive generation, such as one from before a restore.
-    #[arg(long, alias = "timeline", requires = "archive")]
+    #[arg(long, requires = "archive")]
     generation: Option<i64>,
     /// Apply the changes even if the archive or backup appears to belong to another cluster.
     #[arg(long, requires = "archive")]

@@ -22,7 +22,7 @@ pub(crate) struct Verify {
     #[arg(long)]
     latest: bool,
     /// Verify only this generation.
-    #[arg(long, alias = "timeline")]
+    #[arg(long)]
     generation: Option<i64>,
     #[command(flatten)]
     scratch: Scratch,

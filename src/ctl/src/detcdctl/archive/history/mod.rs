@@ -46,7 +46,7 @@ pub(crate) struct Flags {
     #[arg(long)]
     archive: Option<String>,
     /// Read only this archive generation.
-    #[arg(long, alias = "timeline", requires = "archive")]
+    #[arg(long, requires = "archive")]
     generation: Option<i64>,
     /// List the largest bursts of deletions instead, excluding leased keys.
     #[arg(long)]
