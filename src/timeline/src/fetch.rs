@@ -257,7 +257,8 @@ fn parse(
         Some(SkipReason::Lines(unread)) => unread.count,
         Some(
             SkipReason::Torn
-            | SkipReason::TooOld
+            | SkipReason::NotSelected
+            | SkipReason::NoRecording
             | SkipReason::Unreadable(_)
             | SkipReason::NotALog
             | SkipReason::NoMemberId,

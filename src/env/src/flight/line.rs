@@ -154,7 +154,8 @@ pub struct Writer {
     pub heartbeat_ms: u64,
     /// The member's `--election-timeout`.
     pub election_ms: u64,
-    /// The wall-clock start time, which identifies the process.
+    /// The wall-clock start time, which identifies the process. 0 in detcd 0.4 and earlier.
+    #[serde(default)]
     pub started_us: u64,
 }
 
@@ -208,6 +209,9 @@ pub struct Vitals {
     /// leader`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub not_serving: Option<String>,
+    /// The number of writes and linearizable reads that have timed out. Only detcd 0.5 records it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub given_up: Option<u64>,
 }
 
 /// The oldest pending disk operation.
@@ -224,7 +228,8 @@ pub struct DiskWait {
 pub struct Summary {
     /// Requests proposed by this member, directly or through the leader.
     pub proposals: u64,
-    /// Client writes that timed out on either the member or the client.
+    /// Client writes that timed out on either the member or the client. Absent before detcd 0.6.
+    #[serde(default)]
     pub failed_writes: u64,
     /// The commit index at the end of this second.
     pub commit: u64,
@@ -244,7 +249,7 @@ pub struct Summary {
     /// Present if an operation has waited for the disk for 100 ms or more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_wait: Option<DiskWait>,
-    /// Absent while the member is loading its data.
+    /// Absent while the member is loading its data, and in detcd 0.4 and earlier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vitals: Option<Box<Vitals>>,
 }
@@ -322,7 +327,7 @@ impl Line {
     }
 }
 
-/// Replaces the names in a line from 0.6.0 or 0.7.0 with the current ones.
+/// Replaces the names in a line from 0.7.0 or earlier with the current ones.
 pub fn translate_legacy_names(line: &mut Value) {
     let Some(fields) = line.as_object_mut() else { return };
     for ((old_kind, new_kind), renamed_field) in LEGACY_NAMES {

@@ -26,6 +26,15 @@ struct Wait<'a> {
     operation: &'a str,
     period: Period,
     is_finished: bool,
+    /// Whether this is known to be a single operation. A completed fsync's duration may include
+    /// several operations or a brief pause, but detcd 0.4 records nothing more precise.
+    can_prove_stall: bool,
+}
+
+impl Wait<'_> {
+    fn unfinished(operation: &str, period: Period) -> Wait<'_> {
+        Wait { operation, period, is_finished: false, can_prove_stall: true }
+    }
 }
 
 pub(super) fn causes(evidence: &Evidence, member: usize) -> Vec<Cause> {
@@ -80,16 +89,26 @@ pub(super) fn wal_stalls(evidence: &Evidence, member: usize) -> Periods {
 fn waits<'a>(incarnation: &'a Incarnation, paused: &Periods) -> Vec<Wait<'a>> {
     let full = full_periods(incarnation);
     let mut waits = Vec::new();
-    for line in &incarnation.lines {
+    let last_sync =
+        incarnation.lines.iter().rposition(|line| matches!(line.kind, LineKind::SlowSync { .. }));
+    for (position, line) in incarnation.lines.iter().enumerate() {
         let wait = match &line.kind {
-            LineKind::SlowSync { took_us } => {
-                Wait { operation: "sync", period: before(line.at, *took_us), is_finished: true }
-            }
-            LineKind::Summary(summary) if let Some(wait) = &summary.disk_wait => Wait {
-                operation: &wait.operation,
-                period: before(line.at, wait.for_us),
-                is_finished: false,
+            LineKind::SlowSync { took_us } => Wait {
+                operation: "sync",
+                period: before(line.at, *took_us),
+                is_finished: true,
+                can_prove_stall: incarnation.is_before_v0_5(),
             },
+            LineKind::Summary(summary) if let Some(wait) = &summary.disk_wait => {
+                Wait::unfinished(&wait.operation, before(line.at, wait.for_us))
+            }
+            // detcd 0.4 reports a pending fsync only once, so it is still pending unless a later
+            // line reports its duration.
+            LineKind::SyncOutstanding { for_us }
+                if incarnation.is_before_v0_5() && last_sync < Some(position) =>
+            {
+                Wait::unfinished("sync", line.at.saturating_sub(*for_us)..incarnation.to())
+            }
             _ => continue,
         };
 
@@ -144,11 +163,8 @@ fn stalls(waits: &[Wait]) -> Periods {
         let syncs = sync_times_us(waits);
         let usual_us = if syncs.len() >= SLOW_SYNCS_MIN { syncs[syncs.len() / 2] } else { 0 };
         let stall_us = SECOND.max(STALL_SYNCS * usual_us);
-
-        // A finished fsync proves no stall, because its duration may include several operations or
-        // a brief pause.
         long.extend(
-            waits.iter().filter(|wait| !wait.is_finished && length_us(&wait.period) >= stall_us),
+            waits.iter().filter(|wait| wait.can_prove_stall && length_us(&wait.period) >= stall_us),
         );
     }
     with_adjacent(&periods(long), waits)

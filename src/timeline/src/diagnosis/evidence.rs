@@ -115,6 +115,13 @@ impl<'a> Evidence<'a> {
                 match &line.kind {
                     LineKind::Summary(summary) => contact.sample(line.at, summary, &id, self),
                     LineKind::PeerBack { peer } if *peer == id => contact.close(line.at),
+                    // detcd 0.4 records no vitals, only the loss of a connection.
+                    LineKind::PeerLost { peer } if *peer == id && incarnation.is_before_v0_5() => {
+                        contact.extend(line.at..line.at, false);
+                    }
+                    LineKind::PeerDown { peer } if *peer == id && incarnation.is_before_v0_5() => {
+                        contact.extend(line.at..line.at, true);
+                    }
                     _ => {}
                 }
             }

@@ -125,7 +125,8 @@ impl Diagnosis {
             return listed.len();
         }
 
-        // A member without state records no member list, so some members may not appear at all.
+        // Neither detcd 0.4 nor a member without state records a member list, so some members may
+        // not appear at all.
         let configured = observations.recordings.iter().map(|one| one.writer.members);
         configured.fold(self.member_list.names.len(), usize::max)
     }

@@ -256,10 +256,21 @@ impl<'a> Link<'a> {
         let mut slow = Vec::new();
         for (observer, peer) in [self.ends, (self.ends.1, self.ends.0)] {
             let Some(recording) = self.evidence.members[observer].recording else { continue };
+            let mut elected_at = 0;
             for line in recording.lines() {
+                if matches!(&line.kind, LineKind::Role { role, .. } if role == "leader") {
+                    elected_at = line.at;
+                }
+
                 let LineKind::Summary(summary) = &line.kind else { continue };
+                // When a member becomes leader again, detcd 0.5 and earlier record the time since
+                // its previous term as a round trip.
+                let is_before_v0_6 =
+                    summary.vitals.as_ref().is_none_or(|vitals| vitals.given_up.is_some());
                 for (id, trips) in &summary.round_trips {
+                    let spans_election = line.at.saturating_sub(trips.max_us) < elected_at;
                     if trips.max_us >= SLOW_ROUND_TRIP_US
+                        && !(is_before_v0_6 && spans_election)
                         && self.evidence.member_list.position(id) == Some(peer)
                         && working.covers(&before(line.at, trips.max_us.saturating_add(SECOND)))
                     {

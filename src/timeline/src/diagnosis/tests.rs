@@ -226,6 +226,41 @@ fn a_window_shows_the_leader_and_the_faults_that_began_before_it() {
     assert_eq!(timeline.leaderships[0].member, Some(0));
 }
 
+/// Removes what detcd 0.4 does not record.
+fn of_v0_4(process: Process) -> Process {
+    let mut process = process.during(0..=u64::MAX, |summary, _| summary.vitals = None);
+    process.lines.retain(|(_, kind)| !matches!(kind, LineKind::Members(_)));
+
+    let LineKind::Segment(writer) = &mut process.lines[0].1 else { panic!("no header") };
+    writer.started_us = 0;
+    let member = writer.name.replace('m', "a");
+    let at = process.lines[0].0;
+    process.with_line(at, LineKind::Start { member, term: 1, last_index: 1, commit: 1, applied: 1 })
+}
+
+#[test]
+fn recordings_of_v0_4_show_partitions_and_stalls() {
+    let m0 = of_v0_4(Process::new(0, 0..=20)).with_line(10, LineKind::PeerLost { peer: id(1) });
+    let m1 = of_v0_4(Process::new(1, 0..=20))
+        .with_line(3, LineKind::SyncOutstanding { for_us: SECOND })
+        .with_line(5, LineKind::SlowSync { took_us: 3 * SECOND })
+        .with_line(16, LineKind::SyncOutstanding { for_us: SECOND });
+
+    let expected = [
+        "the disk of m1 is stalled for 3.00 s",
+        "the network is partitioned between m0 and m1 for 10.00 s so far",
+        "the disk of m1 is stalled for 5.00 s so far",
+    ];
+    assert_eq!(causes(&observe([m0, m1, of_v0_4(Process::new(2, 0..=20))])), expected);
+}
+
+#[test]
+fn recordings_of_v0_4_show_a_member_that_is_down() {
+    let m0 = of_v0_4(Process::new(0, 0..=20)).with_line(10, LineKind::PeerDown { peer: id(1) });
+    let m1 = of_v0_4(Process::new(1, 0..=10));
+    assert_eq!(causes(&observe([m0, m1])), ["m1 is down for 10.00 s so far"]);
+}
+
 #[test]
 fn stalls_outside_the_wal_do_not_lose_quorum() {
     let processes = (0..3).map(|member| {
@@ -442,6 +477,23 @@ fn rejected_certificate_is_not_a_partition() {
     assert_eq!(causes(&observations), expected);
     let evidence = &diagnose(&observations).causes[0].evidence;
     assert_eq!(evidence, "m0 failed to connect to m2: \"UnknownIssuer\"");
+}
+
+#[test]
+fn round_trip_across_an_election_is_ignored_only_before_v0_6() {
+    let reelected = || {
+        let leads = LineKind::Role { role: "leader".into(), term: 4, leader: id(0) };
+        Process::new(0, 0..=40)
+            .has_round_trips(1, 12..=13, SECOND / 5)
+            .has_round_trips(1, 30..=30, 20 * SECOND)
+            .with_line(29, leads)
+    };
+    let of_v0_5 = reelected()
+        .during(0..=40, |summary, _| summary.vitals.as_mut().unwrap().given_up = Some(0));
+
+    assert_eq!(causes_with(reelected()).len(), 1);
+    assert!(causes_with(of_v0_5).is_empty());
+    assert!(causes_with(of_v0_4(reelected())).is_empty());
 }
 
 #[test]

@@ -32,9 +32,6 @@ pub enum ReadError {
         /// The format version that the file states.
         format: u32,
     },
-    /// This file was written by a version that is no longer supported.
-    #[error("{0}: recorded by a version of detcd older than 0.6.0: use that version's tools")]
-    TooOld(PathBuf),
     /// This file and the earlier ones are too large together.
     #[error("{path}: the recordings exceed the limit of {} MiB: pass fewer files", .limit >> 20)]
     TooLarge {

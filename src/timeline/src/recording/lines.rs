@@ -5,6 +5,10 @@ use detcd_env::flight::line::{Line, LineKind, ListedMember, Membership, Summary,
 /// Microseconds since the Unix epoch.
 pub type WallMicros = u64;
 
+/// How much the origins in two files of one process may differ unless the wall clock has jumped.
+/// A header's two clocks are not read atomically.
+const ORIGIN_JITTER_US: u64 = 10_000;
+
 /// One line with the time at which it was written.
 ///
 /// Timestamps come from the monotonic clock, offset to the wall clock in the process's newest file,
@@ -121,10 +125,27 @@ impl Recording {
         }
 
         for part in later.incarnations {
-            match self.incarnations.iter_mut().find(|known| known.started_us == part.started_us) {
+            match self.process_of(&part) {
                 Some(known) => known.merge(part),
                 None => self.incarnations.push(part),
             }
+        }
+    }
+
+    /// Returns the known process that wrote `part`, if any.
+    fn process_of(&mut self, part: &Incarnation) -> Option<&mut Incarnation> {
+        if !part.is_before_v0_5() {
+            return self.incarnations.iter_mut().find(|known| known.started_us == part.started_us);
+        }
+
+        // The origin identifies the process, even if its files overlap. Only after a wall clock
+        // jump does the order of the files have to decide.
+        let same_origin = self.incarnations.iter().rposition(|known| {
+            known.is_before_v0_5() && known.origin.abs_diff(part.origin) <= ORIGIN_JITTER_US
+        });
+        match same_origin {
+            Some(position) => self.incarnations.get_mut(position),
+            None => self.incarnations.last_mut().filter(|last| last.is_continued_by(part)),
         }
     }
 
@@ -168,6 +189,12 @@ impl Incarnation {
         self.lines.last().map_or(0, |line| line.at)
     }
 
+    /// Whether this was written by detcd 0.4 or earlier, which record neither `started_us` nor
+    /// vitals.
+    pub(crate) fn is_before_v0_5(&self) -> bool {
+        self.started_us == 0
+    }
+
     /// Whether the process recorded a shutdown, which shows that it did not crash.
     pub(crate) fn stopped_cleanly(&self) -> bool {
         self.lines.iter().any(|line| matches!(line.kind, LineKind::Stop { .. }))
@@ -176,6 +203,13 @@ impl Incarnation {
     /// Whether the recorded lines include the server's startup.
     pub(crate) fn has_start(&self) -> bool {
         self.lines.iter().any(|line| matches!(line.kind, LineKind::Start { .. }))
+    }
+
+    /// Whether `next`, which has no `started_us`, may be this process's next file. After a restart,
+    /// the monotonic clock has gone backward or there is another `Start` line.
+    fn is_continued_by(&self, next: &Incarnation) -> bool {
+        let clock_went_back = next.to() - next.origin < self.to() - self.origin;
+        self.is_before_v0_5() && !clock_went_back && !next.has_start()
     }
 
     /// Appends a later part of this process's recording, skipping duplicate lines.

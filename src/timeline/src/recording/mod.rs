@@ -5,6 +5,7 @@
 
 mod bounds;
 mod error;
+mod files;
 mod lines;
 mod observations;
 mod skipped;
@@ -16,7 +17,6 @@ pub use skipped::{SkipReason, Skipped, UnreadLines};
 
 use detcd_env::flight::line::{Line, LineKind};
 use detcd_env::{Disk, OutputKind, text};
-use std::io;
 use std::path::{Path, PathBuf};
 
 /// The maximum total size of the files for [`read`]. By default, a member keeps 16 MiB.
@@ -36,9 +36,8 @@ fn is_saved(path: &Path, head: &[u8]) -> bool {
 /// Reads the recordings at `paths`.
 ///
 /// A path is a file, a flight directory, a data directory, or the parent of such directories. The
-/// files of one member must be given oldest first. Everything that can't be read is passed to
-/// `on_skipped`. Files that are too old are skipped if their directory also has newer ones, as it
-/// does for some hours after an upgrade.
+/// files of one member must be given oldest first. Everything that is left out is passed to
+/// `on_skipped`.
 ///
 /// # Errors
 /// A path is unreadable or holds no recording that this version understands, or the files exceed
@@ -50,33 +49,10 @@ pub async fn read(
 ) -> Result<Observations, ReadError> {
     let mut observations = Observations::default();
     let mut bytes_left = SIZE_BYTES_MAX;
-    for path in paths {
-        let mut files = files_of(disk, path)
-            .await
-            .map_err(|error| ReadError::Io { path: path.clone(), error })?;
-        if files.is_empty() {
-            files = files_one_level_down(disk, path, &mut on_skipped).await;
-        }
-        if files.is_empty() {
-            return Err(ReadError::NotFound(path.clone()));
-        }
-
-        let mut too_old_count = 0;
-        for file in &files {
-            let text = text_of(disk, file, &mut bytes_left).await?;
-            let reason = match observations.add_text(file, &text) {
-                Err(ReadError::TooOld(_)) => {
-                    too_old_count += 1;
-                    Some(SkipReason::TooOld)
-                }
-                result => result?,
-            };
-            if let Some(reason) = reason {
-                on_skipped(Skipped { path: file.clone(), reason });
-            }
-        }
-        if too_old_count == files.len() {
-            return Err(ReadError::TooOld(path.clone()));
+    for file in files::find(disk, paths, &mut on_skipped).await? {
+        let text = text_of(disk, &file, &mut bytes_left).await?;
+        if let Some(reason) = observations.add_text(&file, &text)? {
+            on_skipped(Skipped { path: file, reason });
         }
     }
 
@@ -84,45 +60,6 @@ pub async fn read(
         return Err(ReadError::Empty);
     }
     Ok(observations)
-}
-
-/// The recording files at `path`, which is a file, a flight directory or a data directory.
-async fn files_of(disk: &dyn Disk, path: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut names = match disk.list(path).await {
-        Ok(names) => names,
-        Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
-            return Ok(vec![path.to_path_buf()]);
-        }
-        Err(error) => return Err(error),
-    };
-
-    let mut dir = path.to_path_buf();
-    if names.iter().any(|name| name == "flight") {
-        dir.push("flight");
-        names = disk.list(&dir).await?;
-    }
-
-    let recordings = names.iter().filter(|name| name.ends_with(".jsonl"));
-    Ok(recordings.map(|name| dir.join(name)).collect())
-}
-
-/// The recording files in the subdirectories of `dir`, such as the data directories that
-/// `local-cluster` creates.
-async fn files_one_level_down(
-    disk: &dyn Disk,
-    dir: &Path,
-    on_skipped: &mut impl FnMut(Skipped),
-) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for name in disk.list(dir).await.unwrap_or_default() {
-        let path = dir.join(name);
-        match files_of(disk, &path).await {
-            // A file next to the data directories, such as a log, is not a recording.
-            Ok(found) => files.extend(found.into_iter().filter(|file| *file != path)),
-            Err(error) => on_skipped(Skipped { path, reason: SkipReason::Unreadable(error) }),
-        }
-    }
-    files
 }
 
 /// Reads a file, and subtracts its size from `bytes_left`.
@@ -175,8 +112,7 @@ mod reading {
             // The wall clock has jumped by then.
             segment("m1", 9_000_000, 500, &[LineKind::ClockJump { by_us: 8_998_600 }]),
             segment("m0", 5, 5, &[]),
-            segment("m1", 9_500_000, 40, &[start()])
-                .replace("\"started_us\":0", "\"started_us\":9499960"),
+            segment("m1", 9_500_000, 40, &[start()]),
         ];
         let read = read_files(&segments).expect("recordings");
         let names: Vec<&str> = read.iter().map(|r| r.writer.name.as_str()).collect();
@@ -214,20 +150,37 @@ mod reading {
         assert_eq!(read[0].incarnations[0].lines.len(), 2);
     }
 
+    /// A file of detcd 0.4, with a summary after `kinds`.
+    fn segment_of_v0_4(wall_us: u64, mono_us: u64, kinds: &[LineKind]) -> String {
+        let kinds = [kinds, &[LineKind::Summary(Summary::default())]].concat();
+        let text = segment("m0", wall_us, mono_us, &kinds);
+        text.replace(",\"started_us\":0", "").replace("\"failed_writes\":0,", "")
+    }
+
+    fn line_counts(texts: &[String]) -> Vec<usize> {
+        let read = read_files(texts).expect("recordings");
+        read[0].incarnations.iter().map(|process| process.lines.len()).collect()
+    }
+
     #[test]
-    fn recordings_before_0_6_are_rejected_unless_the_directory_has_newer_ones() {
-        let current = |name| segment(name, 1, 1, &[LineKind::Summary(Summary::default())]);
-        let of_0_5 = current("old").replace("\"failed_writes\":0,", "");
-        let of_0_4 = of_0_5.replace(",\"started_us\":0", "");
+    fn restarts_are_detected_without_started_us() {
+        let files = [
+            segment_of_v0_4(1_000_000, 100, &[start()]),
+            segment_of_v0_4(2_000_000, 1_000_100, &[]),
+            // This process exits before it has loaded its data.
+            segment_of_v0_4(3_000_000, 50, &[]),
+            segment_of_v0_4(4_000_000, 100, &[start()]),
+            // The member is upgraded.
+            segment("m0", 5_000_000, 200, &[]).replace("\"started_us\":0", "\"started_us\":5"),
+        ];
+        assert_eq!(line_counts(&files), [5, 2, 3, 1]);
+    }
 
-        for old in [of_0_4, of_0_5] {
-            let error = read_files(std::slice::from_ref(&old)).expect_err("too old");
-            assert!(error.to_string().contains("older than 0.6.0"), "{error}");
-
-            let read = read_files(&[old, current("new")]).expect("the newer file should be read");
-            let names: Vec<&str> = read.iter().map(|one| one.writer.name.as_str()).collect();
-            assert_eq!(names, ["new"]);
-        }
+    #[test]
+    fn second_copy_of_files_without_started_us_is_not_a_restart() {
+        let first = segment_of_v0_4(1_000_000, 100, &[start()]);
+        let second = segment_of_v0_4(4_000_000, 100, &[start()]);
+        assert_eq!(line_counts(&[first.clone(), second.clone(), first, second]), [3, 3]);
     }
 
     #[test]

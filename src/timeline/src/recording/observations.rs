@@ -6,7 +6,6 @@ use super::lines::{Incarnation, Recording, WallMicros};
 use super::skipped::{SkipReason, UnreadLines};
 use detcd_env::flight::line::{FORMAT, Line, LineKind, ListedMember};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -135,7 +134,6 @@ impl Observations {
         for (number, bytes) in (1..).zip(text.split(|byte| *byte == b'\n')) {
             match parse_line(bytes) {
                 Parsed::Blank => continue,
-                Parsed::TooOld => return Err(ReadError::TooOld(path.to_path_buf())),
                 Parsed::Unreached(unreached) => {
                     self.unreached.push(unreached);
                     continue;
@@ -200,7 +198,6 @@ enum Parsed {
     Blank,
     Event(Box<Line>),
     Unreached(Unreached),
-    TooOld,
     DamagedHeader,
     Unreadable,
 }
@@ -217,7 +214,6 @@ fn parse_line(bytes: &[u8]) -> Parsed {
         match Line::from_text(text) {
             Some(line) if is_in_range(&line) => return Parsed::Event(Box::new(line)),
             Some(_) => {}
-            None if is_too_old(text) => return Parsed::TooOld,
             None => {
                 if let Ok(unreached) = serde_json::from_str(text) {
                     return Parsed::Unreached(unreached);
@@ -228,15 +224,4 @@ fn parse_line(bytes: &[u8]) -> Parsed {
 
     let is_header = bytes.windows(HEADER_KIND.len()).any(|part| part == HEADER_KIND);
     if is_header { Parsed::DamagedHeader } else { Parsed::Unreadable }
-}
-
-/// Whether this is a complete line from a version before 0.6.0. Those versions state the same
-/// format, but lack a required field.
-fn is_too_old(text: &str) -> bool {
-    let Ok(line) = serde_json::from_str::<Value>(text) else { return false };
-    match line["kind"].as_str() {
-        Some("segment") => line["started_us"].is_null(),
-        Some("summary") => line["failed_writes"].is_null(),
-        _ => false,
-    }
 }

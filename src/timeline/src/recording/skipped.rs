@@ -21,9 +21,12 @@ pub enum SkipReason {
     /// The file is empty, or its header is torn or damaged.
     #[error("skipped, because its first line is not a complete and valid \"segment\" header")]
     Torn,
-    /// The file is in a format that is no longer supported.
-    #[error("skipped, because it was recorded by a version of detcd older than 0.6.0")]
-    TooOld,
+    /// The entry is next to recordings, but its name or location is not that of a recording.
+    #[error("skipped; if it holds a recording, pass it as a separate argument")]
+    NotSelected,
+    /// The subdirectory holds no recording, although its siblings do.
+    #[error("skipped, because it contains neither *.jsonl nor flight/*.jsonl")]
+    NoRecording,
     /// The subdirectory can't be listed.
     #[error("skipped: {0}")]
     Unreadable(io::Error),

@@ -18,6 +18,16 @@ impl Recordings {
         recordings
     }
 
+    /// A scratch directory with a recording at each of these relative paths.
+    fn with_files(paths: &[&str]) -> Recordings {
+        let recordings = Recordings(scratch_dir("recordings").unwrap());
+        for path in paths {
+            fs::create_dir_all(recordings.0.join(path).parent().unwrap()).unwrap();
+            recordings.write(path, recording("m1"));
+        }
+        recordings
+    }
+
     pub(super) fn write(&self, name: &str, contents: impl AsRef<[u8]>) {
         fs::write(self.0.join(name), contents).unwrap();
     }
@@ -130,6 +140,37 @@ fn unreadable_lines_are_reported() {
         "{output}"
     );
     assert_eq!(output.stdout, intact);
+}
+
+#[test]
+fn recording_that_is_left_out_is_reported() {
+    // Each case is a file that is read, one that is not, and the entry that the warning names.
+    let cases = [
+        ("m1.jsonl", "m2.jsonl.1", "m2.jsonl.1"),
+        ("m1.jsonl", "m2/flight/1.jsonl", "m2"),
+        ("flight/1.jsonl", "m2.jsonl", "m2.jsonl"),
+        ("m1/flight/1.jsonl", "m1/flight/2.jsonl.gz", "m1/flight/2.jsonl.gz"),
+        ("m1/flight/1.jsonl", "m1/flight.old/1.jsonl", "m1/flight.old"),
+        ("m1/flight/1.jsonl", "m2/data/flight/1.jsonl", "m2"),
+        ("m1/flight/1.jsonl", "m2.txt", "m2.txt"),
+    ];
+    for (read, left_out, named) in cases {
+        let dir = Recordings::with_files(&[read, left_out]);
+
+        let output = dir.timeline(&["."]);
+        assert!(output.status.success(), "{left_out}: {output}");
+        assert!(output.stderr.contains(&format!("./{named}: skipped")), "{left_out}: {output}");
+    }
+}
+
+#[test]
+fn logs_data_files_and_other_arguments_cause_no_warning() {
+    let dir =
+        Recordings::with_files(&["m1/flight/1.jsonl", "m1/member/wal/1", "m1/lock", "m2.txt"]);
+    dir.write("m1.log", "");
+
+    let output = dir.timeline(&[".", "m2.txt"]);
+    assert!(output.status.success() && output.stderr.is_empty(), "{output}");
 }
 
 #[test]
