@@ -1,6 +1,7 @@
 //! Records a release's fixtures by running its binaries. `cargo xtask fixtures` runs this.
 
-use super::release::{CLUSTER_TOKEN, Release, TIMEOUT, start};
+use super::features::Features;
+use super::release::{CLUSTER_TOKEN, Release, TIMEOUT, start, stop};
 use super::{fixtures, peer_messages, peer_proxy};
 use harness::{Cluster, Run, eventually, retry, signal, wait_or_kill};
 use rand::SeedableRng;
@@ -19,8 +20,9 @@ const ROOT: &str = "--user=root:secret";
 #[ignore = "writes to the source tree; run `cargo xtask fixtures`"]
 fn record_fixtures() {
     let version = env::var("DETCD_FIXTURE_VERSION").expect("run `cargo xtask fixtures`");
+    let features = Features::of(&version);
     let release = match env::var_os("DETCD_FIXTURE_BINARIES") {
-        Some(dir) => Release::in_dir(dir.as_ref()),
+        Some(dir) => Release::in_dir(dir.as_ref(), features),
         None => Release::current(),
     };
 
@@ -30,15 +32,17 @@ fn record_fixtures() {
     let version = Command::new(&release.detcd).arg("--version").run_ok();
     fs::write(out.join("version.txt"), version).unwrap();
 
-    record_member(&release, &out);
-    record_cluster(&release, &out);
+    record_member(&release, features, &out);
+    record_cluster(&release, features, &out);
 
     for name in ["killed", "stopped", "restored"] {
-        let state = release.read_data_dir(&out.join(format!("{name}.tar.gz")));
+        let state = release.read_data_dir(&out.join(format!("{name}.tar.gz")), features);
         fs::write(out.join(format!("{name}.json")), format!("{state:#}\n")).unwrap();
     }
-    let state = release.read_archive(&out.join("archive.tar.gz"));
-    fs::write(out.join("archive.json"), format!("{state:#}\n")).unwrap();
+    if features.archive_command.is_some() {
+        let state = release.read_archive(&out.join("archive.tar.gz"), features);
+        fs::write(out.join("archive.json"), format!("{state:#}\n")).unwrap();
+    }
 
     println!("recorded {}", ScopeGuard::into_inner(out).display());
 }
@@ -102,9 +106,8 @@ impl Client<'_> {
     }
 
     /// Archives a base snapshot and the writes that follow it.
-    fn write_archive(&self, dir: &Path) {
-        // Unlike `archive run`, this spelling works in every release.
-        let archiver = self.command("backup --continuous").arg(dir).spawn().unwrap();
+    fn write_archive(&self, command: &str, dir: &Path) {
+        let archiver = self.command(command).arg(dir).spawn().unwrap();
         let mut archiver = guard(archiver, |mut child| drop(child.kill()));
         self.wait_until_archived(dir, "checkpoint/b");
 
@@ -123,7 +126,7 @@ impl Client<'_> {
 }
 
 /// Records the three data directories and the archive.
-fn record_member(release: &Release, out: &Path) {
+fn record_member(release: &Release, features: Features, out: &Path) {
     let mut cluster =
         Cluster::start(&release.detcd, 1, &[CLUSTER_TOKEN, "--bcrypt-cost=4"]).unwrap();
     let dir = cluster.members[0].dir.clone();
@@ -137,31 +140,44 @@ fn record_member(release: &Release, out: &Path) {
     client.run("del incompressible");
     client.change_members(2);
     client.run("compact 3");
-    client.run("role add reader");
-    client.run("role grant-permission reader read checkpoint/ --prefix");
-    client.run("user add root:secret");
-    client.run("auth enable");
-    client.user = Some(ROOT);
+    if features.has_auth {
+        client.run("role add reader");
+        client.run("role grant-permission reader read checkpoint/ --prefix");
+        client.run("user add root:secret");
+        client.run("auth enable");
+        client.user = Some(ROOT);
+    }
     stop(&mut cluster, 0);
+    if !features.checkpoints_at_shutdown {
+        force_checkpoint(&mut cluster);
+    }
     start(&mut cluster);
-    eventually(TIMEOUT, "a hint file exists", || {
-        fs::read_dir(dir.join("member/runs/outlines")).is_ok_and(|files| files.count() > 0)
-    });
+    if features.has_hint_files {
+        eventually(TIMEOUT, "a hint file exists", || {
+            fs::read_dir(dir.join("member/runs/outlines")).is_ok_and(|files| files.count() > 0)
+        });
+    }
 
     // The killed member has these changes only in its WAL.
-    let archive = dir.with_file_name("archive");
-    client.write_archive(&archive);
+    if let Some(command) = features.archive_command {
+        let archive = dir.with_file_name("archive");
+        client.write_archive(command, &archive);
+        pack(&archive, &out.join("archive.tar.gz"));
+    } else {
+        client.write_keys("wal");
+    }
     client.change_members(3);
     client.run("member add learner --learner --peer-urls=http://127.0.0.1:4");
     client.run("compact 5");
-    client.run("user add alice:secret");
-    client.run("user grant-role alice reader");
-    client.run("role grant-permission reader readwrite wal/a");
+    if features.has_auth {
+        client.run("user add alice:secret");
+        client.run("user grant-role alice reader");
+        client.run("role grant-permission reader readwrite wal/a");
+    }
     let snapshot = dir.with_file_name("snapshot.db");
     client.command("snapshot save").arg(&snapshot).run_ok();
     cluster.kill(0).unwrap();
     pack(&dir, &out.join("killed.tar.gz"));
-    pack(&archive, &out.join("archive.tar.gz"));
 
     start(&mut cluster);
     stop(&mut cluster, 0);
@@ -172,8 +188,18 @@ fn record_member(release: &Release, out: &Path) {
     pack(&restored, &out.join("restored.tar.gz"));
 }
 
+/// Runs the only member until it has saved its log in a checkpoint.
+fn force_checkpoint(cluster: &mut Cluster) {
+    cluster.spawn_with(0, &["--snapshot-count=5"]).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
+    eventually(TIMEOUT, "a checkpoint is recorded", || {
+        flight_recording(&cluster.members[0].dir).contains(r#""kind":"checkpoint""#)
+    });
+    stop(cluster, 0);
+}
+
 /// Records the peer messages and a flight recording of three members during a rolling restart.
-fn record_cluster(release: &Release, out: &Path) {
+fn record_cluster(release: &Release, features: Features, out: &Path) {
     let (sender, messages) = mpsc::channel();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     // With such a short log, a restarted member needs a snapshot.
@@ -212,20 +238,21 @@ fn record_cluster(release: &Release, out: &Path) {
     }
     stop(&mut cluster, 0);
 
-    let samples = peer_messages::sample(messages.try_iter());
-    let lines = samples.iter().map(|sample| serde_json::to_string(sample).unwrap() + "\n");
-    fs::write(out.join("peer-messages.jsonl"), lines.collect::<String>()).unwrap();
+    if features.is_supported_peer {
+        let samples = peer_messages::sample(messages.try_iter());
+        let lines = samples.iter().map(|sample| serde_json::to_string(sample).unwrap() + "\n");
+        fs::write(out.join("peer-messages.jsonl"), lines.collect::<String>()).unwrap();
+    }
 
-    let entries = fs::read_dir(cluster.members[0].dir.join("flight")).unwrap();
-    let mut segments: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
-    segments.sort();
-    let recording: String = segments.iter().map(|path| fs::read_to_string(path).unwrap()).collect();
-    fs::write(out.join("flight.jsonl"), recording).unwrap();
+    fs::write(out.join("flight.jsonl"), flight_recording(&cluster.members[0].dir)).unwrap();
 }
 
-fn stop(cluster: &mut Cluster, index: usize) {
-    cluster.terminate(index).unwrap();
-    assert!(cluster.wait_exit(index, TIMEOUT).unwrap().expect("member should exit").success());
+/// Concatenates the recording files of a data directory.
+fn flight_recording(dir: &Path) -> String {
+    let entries = fs::read_dir(dir.join("flight")).unwrap();
+    let mut segments: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+    segments.sort();
+    segments.iter().map(|path| fs::read_to_string(path).unwrap()).collect()
 }
 
 /// Packs a directory without user names, and without the reserve file, which holds no data.

@@ -1,5 +1,6 @@
 //! `Release`: one version's binaries, and the state that they read from a fixture.
 
+use super::features::Features;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use detcd_env::RealDisk;
 use detcd_proto::raftpb::peer_client::PeerClient;
@@ -33,17 +34,16 @@ impl Release {
         }
     }
 
-    pub(super) fn in_dir(dir: &Path) -> Release {
-        Release {
-            detcd: dir.join("detcd"),
-            detcdctl: dir.join("detcdctl"),
-            detcdutl: dir.join("detcdutl"),
-        }
+    /// The binaries in `dir`. For a release without a client, the current one sends the requests.
+    pub(super) fn in_dir(dir: &Path, features: Features) -> Release {
+        let detcdctl =
+            if features.has_detcdctl { dir.join("detcdctl") } else { binary("detcdctl").into() };
+        Release { detcd: dir.join("detcd"), detcdctl, detcdutl: dir.join("detcdutl") }
     }
 
     /// Verifies a packed data directory and starts a member on it. Returns its contents, member ID
     /// and state hash.
-    pub(super) fn read_data_dir(&self, tarball: &Path) -> Value {
+    pub(super) fn read_data_dir(&self, tarball: &Path, features: Features) -> Value {
         let mut cluster = Cluster::prepare(&self.detcd, 1, &[]).unwrap();
         let dir = &cluster.members[0].dir;
         unpack(tarball, dir);
@@ -53,14 +53,14 @@ impl Release {
                 .unwrap();
 
         start(&mut cluster);
-        let mut state = contents(&cluster.members[0].client_url);
+        let mut state = contents(&cluster.members[0].client_url, features);
         state["member_id"] = format!("{:x}", log.metadata.member_id).into();
         state["state_hash"] = state_hash(&cluster.members[0].peer_url, &log);
         state
     }
 
     /// Restores the latest revision of a packed archive as a new cluster, and returns its contents.
-    pub(super) fn read_archive(&self, tarball: &Path) -> Value {
+    pub(super) fn read_archive(&self, tarball: &Path, features: Features) -> Value {
         let mut cluster = Cluster::prepare(&self.detcd, 1, &[]).unwrap();
         let dir = &cluster.members[0].dir;
         let archive = dir.with_file_name("archive");
@@ -74,7 +74,7 @@ impl Release {
         self.restore(&snapshot, dir);
 
         start(&mut cluster);
-        contents(&cluster.members[0].client_url)
+        contents(&cluster.members[0].client_url, features)
     }
 
     /// Restores a snapshot into the data directory of a single-member cluster.
@@ -102,9 +102,19 @@ pub(super) fn start(cluster: &mut Cluster) {
     cluster.wait_ready(0, TIMEOUT).unwrap();
 }
 
-/// Reads the keys, history hash, leases, users and roles through the JSON gateway.
-fn contents(url: &str) -> Value {
-    let login = post(url, "", "auth/authenticate", json!({"name": "root", "password": "secret"}));
+/// Shuts a member down gracefully.
+pub(super) fn stop(cluster: &mut Cluster, index: usize) {
+    cluster.terminate(index).unwrap();
+    assert!(cluster.wait_exit(index, TIMEOUT).unwrap().expect("member should exit").success());
+}
+
+/// Reads the keys, history, leases, users and roles through the JSON gateway. `features` are those
+/// of the release that wrote the data.
+fn contents(url: &str, features: Features) -> Value {
+    let mut login = json!({"token": ""});
+    if features.has_auth {
+        login = post(url, "", "auth/authenticate", json!({"name": "root", "password": "secret"}));
+    }
     let token = login["token"].as_str().unwrap();
 
     let all = BASE64_STANDARD.encode([0]);
@@ -116,14 +126,17 @@ fn contents(url: &str) -> Value {
         lease.as_object_mut().unwrap().remove("TTL");
     }
 
-    json!({
+    let mut contents = json!({
         "keys": post(url, token, "kv/range", json!({"key": all, "range_end": all})),
         "history": post(url, token, "maintenance/hashkv", json!({})),
         "leases": leases,
         "auth": post(url, token, "auth/status", json!({})),
-        "users": post(url, token, "auth/user/list", json!({})),
-        "role": post(url, token, "auth/role/get", json!({"role": "reader"})),
-    })
+    });
+    if features.has_auth {
+        contents["users"] = post(url, token, "auth/user/list", json!({}));
+        contents["role"] = post(url, token, "auth/role/get", json!({"role": "reader"}));
+    }
+    contents
 }
 
 /// Sends a request that must succeed, and returns the response without its header.
