@@ -10,12 +10,17 @@ use xshell::cmd;
 
 /// The stages that run on every change.
 pub(crate) const CI: &[Stage] = &[
-    stage("format", 2, |sh| Ok(cmd!(sh, "cargo fmt --all -- --check").run()?)),
+    stage("format", 2, |sh| {
+        cmd!(sh, "cargo fmt --all -- --check").run()?;
+        Ok(cmd!(sh, "cargo fmt {INSTRUMENT} -- --check").run()?)
+    }),
     stage("lints", 20, |sh| {
         let clippy = ["clippy", "--workspace", "--all-features"];
         cmd!(sh, "cargo {clippy...} --all-targets -- -D warnings").run()?;
         // `--all-targets` covers only the tests that plain `cargo test` runs.
-        Ok(cmd!(sh, "cargo {clippy...} --test cluster --test external -- -D warnings").run()?)
+        cmd!(sh, "cargo {clippy...} --test cluster --test external -- -D warnings").run()?;
+        Ok(cmd!(sh, "cargo clippy --locked {INSTRUMENT} --target-dir=target -- -D warnings")
+            .run()?)
     }),
     stage("docs", 15, |sh| {
         let doc = cmd!(sh, "cargo doc --workspace --no-deps");
@@ -102,6 +107,9 @@ pub(crate) const CI: &[Stage] = &[
         Ok(external(sh, "guide::").run()?)
     }),
 ];
+
+/// Selects the tool for mutation testing, which is a separate workspace.
+const INSTRUMENT: &str = "--manifest-path=sim/instrument/Cargo.toml";
 
 /// Selects the simulated build of the scenarios and the command, and thus all of the simulator.
 const SIMULATOR: [&str; 5] = [
