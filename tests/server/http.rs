@@ -125,10 +125,12 @@ async fn send_request(address: &str, method: &str, path: &str) -> Response {
     send_with_body(address, method, path, "").await
 }
 
-/// Uses `exchange` because the server may reset the connection after rejecting a large body.
 async fn send_with_body(address: &str, method: &str, path: &str, body: &str) -> Response {
-    let request = Request::new(method, address, path).http_1_1().host("x").body(body);
-    Response::parse(&exchange(address, &request.encode()).await).unwrap()
+    send(Request::new(method, address, path).host("x").body(body)).await
+}
+
+async fn send(request: Request) -> Response {
+    tokio::time::timeout(TIMEOUT, request.send_async()).await.expect("timed out").unwrap()
 }
 
 #[tokio::test]
@@ -337,11 +339,11 @@ async fn idle_http1_connection_stays_open() {
     let (address, _listening) = listen(HttpListener::clients(&handle, options())).await;
 
     let mut connection = Connection::open(&address).await.unwrap();
-    let request = Request::get(&address, "/version").keep_alive();
+    let request = Request::get(&address, "/version");
     for _ in 0..3 {
         let head = connection.send(&request).await.expect("connection should still be open");
         assert_eq!(head.status, 200);
-        connection.read_body(&head).await.unwrap();
+        connection.read_body().await.unwrap();
 
         // A request on another connection gives any expired timer a chance to fire.
         clock.advance(Duration::from_secs(3600));
@@ -356,9 +358,8 @@ async fn host_whitelist_and_cors_apply_to_http1() {
     let policy = HostPolicy::new(&Origins::Listed(origins), &["known.example".to_string()]);
     let member = start_with(Options { policy, ..options() }).await;
     let send_request = async |method: &str, path: &str, host: &str, origin: &str| {
-        let request = Request::new(method, &member.address, path).http_1_1();
-        let request = request.host(host).header("origin", origin);
-        Response::parse(&exchange(&member.address, &request.encode()).await).unwrap()
+        let request = Request::new(method, &member.address, path);
+        send(request.host(host).header("origin", origin)).await
     };
 
     for (method, path) in [("GET", "/health"), ("POST", "/v3/cluster/member/list")] {
@@ -381,7 +382,7 @@ async fn host_whitelist_and_cors_apply_to_http1() {
 /// Sends a chunked JSON request on a new connection, and leaves both directions open.
 async fn open_stream(address: &str, request: Request) -> Connection {
     let mut connection = Connection::open(address).await.unwrap();
-    let head = tokio::time::timeout(TIMEOUT, connection.send(&request.chunked())).await;
+    let head = tokio::time::timeout(TIMEOUT, connection.send_streaming(&request)).await;
     assert_eq!(head.expect("timed out").unwrap().status, 200);
     connection
 }
@@ -631,7 +632,7 @@ async fn ambiguous_http1_headers_are_rejected() {
     for (header, status) in [("host: b", 400), ("transfer-encoding: gzip, chunked", 501)] {
         let head = format!("GET /version HTTP/1.1\r\nhost: a\r\nconnection: close\r\n{header}");
         let response = exchange(&member.address, format!("{head}\r\n\r\n").as_bytes()).await;
-        assert_eq!(Response::parse(&response).unwrap().status, status, "{header}");
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{header}: {response}");
     }
 
     member.stop();

@@ -70,7 +70,6 @@ impl Member {
     /// Sends a JSON gateway request and returns the full response.
     async fn json(&self, path: &str, timeout: &str, body: &str) -> http::Response {
         let request = http::Request::post(&self.url, &format!("/v3/{path}"))
-            .http_1_1()
             .header("Grpc-Timeout", timeout)
             .body(body);
         with_timeout(request.send_async()).await.unwrap()

@@ -88,10 +88,9 @@ async fn expect_no_leader<T: Debug>(name: &str, mut responses: Streaming<T>) {
 async fn open_json_keep_alive(url: &str) -> Connection {
     let request = http::Request::post(url, "/v3/lease/keepalive")
         .header("Grpc-Metadata-Hasleader", "true")
-        .chunked()
         .body(r#"{"ID":1}"#);
     let mut connection = Connection::open(url).await.unwrap();
-    timeout(RPC_TIMEOUT, connection.send(&request)).await.expect("timed out").unwrap();
+    timeout(RPC_TIMEOUT, connection.send_streaming(&request)).await.expect("timed out").unwrap();
 
     expect_line(&mut connection, "\"result\"").await;
     connection

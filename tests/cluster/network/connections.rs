@@ -2,8 +2,7 @@
 
 use crate::binary;
 use crate::support::client::{kv, put_request, wait_writable, with_timeout};
-use anyhow::ensure;
-use harness::{Cluster, Wait, http, retry_async, scratch_dir};
+use harness::{Cluster, Wait, metrics, retry_async, scratch_dir};
 use std::fs;
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
@@ -32,16 +31,10 @@ async fn idle_connections_do_not_starve_disk_io_or_metrics() {
 
     // Once the limit is reached, the oldest idle connections are closed.
     let idle: Vec<_> = (0..IDLE).filter_map(|_| TcpStream::connect(&host).ok()).collect();
-    let metrics = retry_async(Wait::up_to(TIMEOUT).pause_ms(100), async || {
-        let response =
-            http::Request::get(&url, "/metrics").http_1_1().send_with_timeout(TIMEOUT)?;
-        ensure!(response.status == 200, "{response:?}");
-        Ok(response.body)
-    })
-    .await
-    .expect("metrics should remain reachable");
-    let rejected = "detcd_rejected_connections_total{port=\"clients\"} ";
-    assert!(metrics.lines().any(|line| line.starts_with(rejected)), "no connection was rejected");
+    let page = retry_async(Wait::up_to(TIMEOUT).pause_ms(100), async || metrics::scrape(&url));
+    let page = page.await.expect("metrics should remain reachable");
+    let rejected = r#"detcd_rejected_connections_total{port="clients"}"#;
+    assert!(page.value(rejected).is_ok(), "no connection was rejected");
 
     drop(idle);
     assert!(wait_writable(&url, TIMEOUT).await, "connection slots should be released");

@@ -113,14 +113,13 @@ async fn hung_metrics_io_does_not_stall_the_member() {
     let mut cluster = prepare_with_hung_path(&library, "/proc/self/limits", "");
     let url = start_script(&mut cluster).await;
 
-    let mut scraper = TcpStream::connect(&url["http://".len()..]).await.unwrap();
-    let request = http::Request::get(&url, "/metrics").keep_alive();
-    scraper.write_all(&request.encode()).await.unwrap();
+    let request = http::Request::get(&url, "/metrics");
+    let scraper = tokio::spawn(async move { request.send_async().await });
     cluster.wait_for_log(0, "hangs: /proc/self/limits", WAIT).await;
 
     put(&url, "a", "b").await.unwrap();
     assert_eq!(http::get(&url, "/livez").status, 200);
-    drop(scraper);
+    scraper.abort();
     assert_serves_and_stops(&mut cluster, &url).await;
     std::fs::remove_dir_all(scratch).unwrap();
 }

@@ -38,8 +38,7 @@ use tonic::{Code, Request, Status};
 /// Sends all but the last byte of a long JSON request.
 async fn send_unfinished_json(url: &str) -> TcpStream {
     let mut stream = connect(url).await;
-    let mut request =
-        http::Request::post(url, "/v3/kv/put").keep_alive().body(" ".repeat(4_000_001)).encode();
+    let mut request = http::Request::post(url, "/v3/kv/put").body(" ".repeat(4_000_001)).encode();
     request.pop();
 
     // The write may time out, because the server does not read most of these requests.

@@ -132,7 +132,7 @@ impl Member {
     async fn json(&self, path: &str, body: &str) -> TcpStream {
         let mut stream = connect(&self.url).await;
         let request = http::Request::post(&self.url, &format!("/v3/{path}")).body(body);
-        assert_eq!(request.keep_alive().read_status_on(&mut stream).await.unwrap(), 200);
+        assert_eq!(request.read_status_on(&mut stream).await.unwrap(), 200);
         stream
     }
 }

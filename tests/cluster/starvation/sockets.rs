@@ -49,7 +49,7 @@ impl Queues {
 
 /// Sends a JSON call on a new connection, and reads no more than the status of its response.
 async fn begin_call(url: &str, path: &str, body: &str) -> TcpStream {
-    let request = http::Request::post(url, &format!("/v3/{path}")).keep_alive().body(body);
+    let request = http::Request::post(url, &format!("/v3/{path}")).body(body);
 
     // A small receive buffer makes the member's send buffer fill up sooner.
     let socket = greedy::socket();

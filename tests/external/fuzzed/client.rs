@@ -103,13 +103,13 @@ impl Client {
             None => Connection::open(&self.address).await?,
         };
 
-        let request = Request::post(&self.address, path).keep_alive().body(body);
+        let request = Request::post(&self.address, path).body(body);
         let head = http.send(&request).await?;
 
-        let may_have_more = may_wait && head.content_length.is_none();
+        let may_have_more = may_wait && head.is_chunked();
         let message =
-            if may_have_more { http.read_line().await? } else { http.read_body(&head).await? };
-        if !head.closes_connection && !may_have_more {
+            if may_have_more { http.read_line().await? } else { http.read_body().await? };
+        if !head.closes_connection() && !may_have_more {
             self.http = Some(http);
         }
         Ok(json_response(head.status, message.into()))

@@ -4,12 +4,12 @@ use crate::support::grpc::connect_lazy;
 use anyhow::{Context, Result, ensure};
 use detcd_proto::etcdserverpb as pb;
 use harness::Cluster;
-use harness::http::Request;
+use harness::http::{Connection, Request};
 use pb::maintenance_client::MaintenanceClient;
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use tokio::time::timeout;
 
 /// The time between two checks of one member.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -84,40 +84,33 @@ async fn state_hash(url: &str) -> Result<StateHash> {
 }
 
 /// Requests `/version` from all members until `stop` is set. Returns the sorted response times.
-pub(super) fn probe_version(urls: &[String], stop: &AtomicBool) -> Vec<Duration> {
-    let mut connections: Vec<Option<TcpStream>> = urls.iter().map(|_| None).collect();
+pub(super) async fn probe_version(urls: &[String], stop: &AtomicBool) -> Vec<Duration> {
+    let mut connections: Vec<Option<Connection>> = urls.iter().map(|_| None).collect();
     let mut times = Vec::new();
 
     while !stop.load(Ordering::Relaxed) {
         for (url, connection) in urls.iter().zip(&mut connections) {
             let begin = Instant::now();
-            if request_version(url, connection).is_err() {
-                *connection = None;
-            }
+            let response = timeout(RESPONSE_TIMEOUT, request_version(url, connection.take())).await;
+            *connection = response.ok().and_then(Result::ok);
             times.push(begin.elapsed());
         }
-        std::thread::sleep(POLL_INTERVAL);
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 
     times.sort_unstable();
     times
 }
 
-/// Requests `/version`, connecting first if needed.
-fn request_version(url: &str, connection: &mut Option<TcpStream>) -> io::Result<()> {
-    let address = url.trim_start_matches("http://");
-    let stream = match connection {
-        Some(stream) => stream,
-        None => connection.insert(TcpStream::connect(address)?),
+/// Requests `/version`, connecting first if needed. Returns the connection for the next request.
+async fn request_version(url: &str, connection: Option<Connection>) -> io::Result<Connection> {
+    let mut connection = match connection {
+        Some(connection) => connection,
+        None => Connection::open(url).await?,
     };
-    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
-    stream.write_all(&Request::get(url, "/version").keep_alive().encode())?;
-
-    let mut response = [0; 4096];
-    if stream.read(&mut response)? == 0 {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    Ok(())
+    connection.send(&Request::get(url, "/version")).await?;
+    connection.read_body().await?;
+    Ok(connection)
 }
 
 /// Returns an exited member's panic message, falling back to its last log line.

@@ -80,7 +80,7 @@ fn run_clients(
             scope.spawn(|| block_on(well_behaved::run(&urls, observations, known)));
         thread::sleep(BASELINE_DURATION);
 
-        let probe = scope.spawn(|| monitor::probe_version(&urls, &stop_probe));
+        let probe = scope.spawn(|| block_on(monitor::probe_version(&urls, &stop_probe)));
         usage::reset_peak_rss(&pids);
         observations.begin_fuzzing();
         let fuzzed = scope.spawn(|| block_on(fuzzers.run(&urls)));

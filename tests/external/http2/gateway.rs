@@ -1,11 +1,11 @@
 //! Tests the JSON gateway behind nginx.
 
-use super::nginx::Nginx;
+use super::nginx::{Nginx, TIMEOUT};
 use crate::support::settings;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use harness::Cluster;
-use harness::http::Request;
-use std::io::BufRead;
+use harness::http::{Connection, Request};
+use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::{self, HandshakeError, Message};
 
@@ -15,7 +15,8 @@ const PUT: &str = r#"{"key":"YQ==","value":"bmV3"}"#;
 const VALUE: &str = "bmV3";
 
 /// Small events must reach watchers even though nginx buffers responses by default.
-pub(crate) fn streams() -> Result<()> {
+#[tokio::main(flavor = "current_thread")]
+pub(crate) async fn streams() -> Result<()> {
     let cluster = Cluster::start(&settings::server(), 1, &[])?;
     let member = &cluster.members[0].client_url;
 
@@ -32,17 +33,18 @@ pub(crate) fn streams() -> Result<()> {
     );
     let nginx = Nginx::start(&settings::tool("DETCD_NGINX")?, &directives)?;
 
-    let mut lines = nginx.post("/v3/watch", WATCH)?;
-    read_until(&mut lines, "created")?;
+    let mut watch = Connection::open(&nginx.address).await?;
+    timeout(TIMEOUT, watch.send(&Request::post(&nginx.address, "/v3/watch").body(WATCH))).await??;
+    expect_line(&mut watch, "created").await?;
 
     let (mut websocket, _) = tungstenite::client("ws://nginx/ws/v3/watch", nginx.connect()?)?;
     websocket.send(Message::text(WATCH))?;
     assert!(websocket.read()?.to_text()?.contains("created"));
 
-    let mut put = nginx.post("/v3/kv/put", PUT)?;
-    read_until(&mut put, "200 OK")?;
+    let put = Request::post(&nginx.address, "/v3/kv/put").body(PUT).send_with_timeout(TIMEOUT)?;
+    ensure!(put.status == 200, "{put:?}");
 
-    read_until(&mut lines, VALUE)?;
+    expect_line(&mut watch, VALUE).await?;
     assert!(websocket.read()?.to_text()?.contains(VALUE));
     Ok(())
 }
@@ -85,8 +87,10 @@ pub(crate) fn origins() -> Result<()> {
     Ok(())
 }
 
-fn read_until(response: &mut impl BufRead, text: &str) -> Result<()> {
-    let has_come = response.lines().map_while(Result::ok).any(|line| line.contains(text));
-    ensure!(has_come, "no line with {text:?} came through nginx");
+/// Checks that the next line of a JSON stream contains `text`.
+async fn expect_line(stream: &mut Connection, text: &str) -> Result<()> {
+    let line = timeout(TIMEOUT, stream.read_line()).await.context("no line came through nginx")?;
+    let line = String::from_utf8(line?)?;
+    ensure!(line.contains(text), "no {text} in {line}");
     Ok(())
 }

@@ -1,16 +1,15 @@
 //! A real nginx in front of a member.
 
-use harness::http::Request;
 use harness::{free_ports, retry, scratch_dir};
 use std::fs;
-use std::io::{self, BufReader, Write};
+use std::io;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
 /// Only a hung step should reach this timeout.
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running nginx. Dropping it kills the process and removes its directory.
 pub(crate) struct Nginx {
@@ -48,14 +47,6 @@ impl Nginx {
         let stream = TcpStream::connect(&self.address)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         Ok(stream)
-    }
-
-    /// Sends a request. Returns the connection, on which the response arrives.
-    pub(super) fn post(&self, path: &str, body: &str) -> io::Result<BufReader<TcpStream>> {
-        let mut stream = self.connect()?;
-        let request = Request::post(&self.address, path).keep_alive().host("nginx").body(body);
-        stream.write_all(&request.encode())?;
-        Ok(BufReader::new(stream))
     }
 }
 

@@ -4,14 +4,12 @@ use crate::security::client::{Client, base64};
 use crate::security::members::start;
 use harness::http::Request;
 use serde_json::json;
-use tokio::net::TcpStream;
 
 /// Sends an HTTP/1.1 request with this `Host` header, and returns the status of the response.
 async fn status(url: &str, host: &str, route: &str, content_type: &str, body: &str) -> u16 {
-    let mut stream = TcpStream::connect(&url["http://".len()..]).await.unwrap();
     let (method, path) = route.split_once(' ').unwrap();
     let request = Request::new(method, url, path).host(host).header("content-type", content_type);
-    request.keep_alive().body(body).read_status_on(&mut stream).await.unwrap()
+    request.body(body).send_async().await.unwrap().status
 }
 
 /// A request whose `Host` is not in `--host-whitelist` gets status 421 on the client, peer and

@@ -167,9 +167,9 @@ impl Client {
 
     /// Sends an HTTP/1.1 request on a new connection.
     pub(crate) async fn send(&self, address: &str, request: Request) -> io::Result<Response> {
-        let request = request.http_1_1().host("a");
+        let request = request.host("a");
         let exchange = async { request.send_async_on(self.connect(address).await?).await };
-        tokio::time::timeout(TIMEOUT, exchange).await.expect("server should close the connection")
+        tokio::time::timeout(TIMEOUT, exchange).await.expect("timed out")
     }
 
     /// Whether this client is served.

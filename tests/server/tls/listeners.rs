@@ -147,7 +147,7 @@ async fn unix_sockets_are_served_with_and_without_tls() {
 
     // A plaintext request on the TLS socket is not served.
     let mut without_tls = UnixStream::connect(&tls).await.unwrap();
-    let request = Request::get("localhost", "/version").keep_alive();
+    let request = Request::get("localhost", "/version");
     without_tls.write_all(&request.encode()).await.unwrap();
     let mut response = Vec::new();
     drop(

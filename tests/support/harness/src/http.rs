@@ -1,14 +1,25 @@
-//! A minimal HTTP/1 client. A [`Request`] normally has a connection to itself, while a
+//! HTTP/1.1 requests, sent with hyper. A [`Request`] normally has a connection to itself, while a
 //! [`Connection`] stays open for further requests or a stream.
 //!
-//! Tests count connections, forge `Host` headers and expect rejections, so this client has no
-//! pooling, redirects or proxy support, and never treats a status code as an error. Tests of
-//! malformed requests use sockets directly.
+//! Tests count connections, forge `Host` headers and expect rejections, so there is no pooling,
+//! redirect or proxy support, and a status code is never an error. Tests of malformed requests use
+//! sockets directly.
 
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use bytes::Bytes;
+use futures::channel::mpsc;
+use futures::{SinkExt, StreamExt, stream};
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::{Frame, Incoming};
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::header::{CONNECTION, CONTENT_LENGTH, HOST, HeaderMap, HeaderName};
+use hyper_util::rt::TokioIo;
+use std::convert::Infallible;
+use std::io;
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
 
 /// Sends a blocking GET for `path` to `url`. Panics if there is no response.
 #[track_caller]
@@ -22,34 +33,20 @@ pub async fn get_async(url: &str, path: &str) -> Response {
     response.unwrap_or_else(|error| panic!("no response from {url}{path}: {error}"))
 }
 
-/// An HTTP request. Defaults to HTTP/1.0 to avoid chunked responses.
+/// An HTTP request. Building one panics if its method, path or a header is invalid.
+#[derive(Clone)]
 pub struct Request {
     /// Where to connect, as `HOST:PORT`.
     address: String,
-    method: String,
-    path: String,
-    version: &'static str,
-    host: String,
-    /// Additional headers, each as `name: value`.
-    headers: Vec<String>,
-    body: Vec<u8>,
-    is_chunked: bool,
+    message: hyper::Request<Bytes>,
 }
 
 impl Request {
     /// A request to the server at `url`, which is `http://HOST:PORT` or `HOST:PORT`.
     pub fn new(method: &str, url: &str, path: &str) -> Request {
         let address = url.trim_start_matches("http://");
-        Request {
-            address: address.to_string(),
-            method: method.to_string(),
-            path: path.to_string(),
-            version: "HTTP/1.0",
-            host: address.to_string(),
-            headers: Vec::new(),
-            body: Vec::new(),
-            is_chunked: false,
-        }
+        let head = hyper::Request::builder().method(method).uri(path).header(HOST, address);
+        Request { address: address.to_string(), message: head.body(Bytes::new()).unwrap() }
     }
 
     /// A GET request.
@@ -62,59 +59,45 @@ impl Request {
         Request::new("POST", url, path)
     }
 
-    /// Uses HTTP/1.1. Chunked responses are not decoded.
-    pub fn http_1_1(self) -> Request {
-        self.keep_alive().header("connection", "close")
-    }
-
-    /// Uses HTTP/1.1 and leaves the connection open. Do not use it with `send`, which waits for the
-    /// connection to close.
-    pub fn keep_alive(mut self) -> Request {
-        self.version = "HTTP/1.1";
-        self
-    }
-
-    /// Like `keep_alive`, but sends the body as the first chunk of a stream, which
-    /// [`Connection::send_chunk`] continues.
-    pub fn chunked(mut self) -> Request {
-        self.is_chunked = true;
-        self.keep_alive()
-    }
-
     /// Sets the `Host` header, which is otherwise the server's address.
     pub fn host(mut self, host: &str) -> Request {
-        self.host = host.to_string();
+        self.message.headers_mut().insert(HOST, host.parse().unwrap());
         self
     }
 
     /// Adds a header.
     pub fn header(mut self, name: &str, value: &str) -> Request {
-        self.headers.push(format!("{name}: {value}"));
+        let name: HeaderName = name.parse().unwrap();
+        self.message.headers_mut().append(name, value.parse().unwrap());
         self
     }
 
     /// Sets the body.
     pub fn body(mut self, body: impl AsRef<[u8]>) -> Request {
-        self.body = body.as_ref().to_vec();
+        *self.message.body_mut() = Bytes::copy_from_slice(body.as_ref());
         self
     }
 
-    /// Sends the request, and blocks the thread until the server closes the connection.
+    /// Sends the request, and blocks the thread until the response is complete.
     ///
     /// # Errors
-    /// If the connection is refused, reset, or closed without a response in UTF-8.
+    /// If the connection is refused, reset, or closed without a complete response in UTF-8.
     pub fn send(&self) -> io::Result<Response> {
-        self.send_on(TcpStream::connect(&self.address)?)
+        self.send_with_timeout(Duration::MAX)
     }
 
-    /// Like `send`, with a read timeout.
+    /// Like `send`, with a timeout for the whole exchange.
     ///
     /// # Errors
-    /// Fails like `send`, or if the server sends nothing for `timeout`.
+    /// Fails like `send`, or with [`io::ErrorKind::TimedOut`].
     pub fn send_with_timeout(&self, timeout: Duration) -> io::Result<Response> {
-        let stream = TcpStream::connect(&self.address)?;
-        stream.set_read_timeout(Some(timeout))?;
-        self.send_on(stream)
+        let exchange = || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            runtime.block_on(async { tokio::time::timeout(timeout, self.send_async()).await? })
+        };
+
+        // Async tests call this method too, and a thread cannot run two runtimes.
+        std::thread::scope(|scope| scope.spawn(exchange).join().unwrap())
     }
 
     /// The async version of `send`.
@@ -122,59 +105,49 @@ impl Request {
     /// # Errors
     /// Same as `send`.
     pub async fn send_async(&self) -> io::Result<Response> {
-        self.send_async_on(tokio::net::TcpStream::connect(self.address.as_str()).await?).await
+        self.send_last(Connection::open(&self.address).await?).await
     }
 
     /// Like `send_async`, but uses an existing connection, such as one with TLS.
     ///
     /// # Errors
     /// Fails on an I/O error or an invalid response.
-    pub async fn send_async_on(
-        &self,
-        mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    ) -> io::Result<Response> {
-        stream.write_all(&self.encode()).await?;
-
-        let mut text = String::new();
-        stream.read_to_string(&mut text).await?;
-        Response::parse(&text)
+    pub async fn send_async_on(&self, socket: impl Socket) -> io::Result<Response> {
+        self.send_last(Connection::over(Box::new(socket)).await?).await
     }
 
-    /// Sends the request and returns the status code, leaving the rest of the response unread.
+    /// Sends the request and returns the status code. Unlike hyper, which reads ahead, this leaves
+    /// the rest of the response in the socket, for tests of clients that stop reading.
     ///
     /// # Errors
     /// Fails on an I/O error or an invalid status line.
-    pub async fn read_status_on(&self, stream: &mut tokio::net::TcpStream) -> io::Result<u16> {
+    pub async fn read_status_on(&self, stream: &mut TcpStream) -> io::Result<u16> {
         stream.write_all(&self.encode()).await?;
 
         let mut status_line = [0; "HTTP/1.1 200".len()];
         stream.read_exact(&mut status_line).await?;
-        parse_status(&String::from_utf8_lossy(&status_line))
+        let code = &status_line["HTTP/1.1 ".len()..];
+        Ok(hyper::StatusCode::from_bytes(code).map_err(io::Error::other)?.as_u16())
     }
 
-    /// Serializes the request for tests that manage their own connection.
+    /// Serializes the request, for tests that need its raw bytes.
     pub fn encode(&self) -> Vec<u8> {
-        let (framing, body) = if self.is_chunked {
-            ("transfer-encoding: chunked".to_string(), chunk(&self.body))
-        } else {
-            (format!("content-length: {}", self.body.len()), self.body.clone())
-        };
-
-        let mut lines = vec![
-            format!("{} {} {}", self.method, self.path, self.version),
-            format!("host: {}", self.host),
-            framing,
-        ];
-        lines.extend_from_slice(&self.headers);
-        [lines.join("\r\n").as_bytes(), b"\r\n\r\n", &body].concat()
+        let message = &self.message;
+        let head = format!(
+            "{} {} HTTP/1.1\r\n{}content-length: {}\r\n\r\n",
+            message.method(),
+            message.uri(),
+            header_lines(message.headers()),
+            message.body().len(),
+        );
+        [head.as_bytes(), message.body()].concat()
     }
 
-    fn send_on(&self, mut stream: TcpStream) -> io::Result<Response> {
-        stream.write_all(&self.encode())?;
-
-        let mut text = String::new();
-        stream.read_to_string(&mut text)?;
-        Response::parse(&text)
+    /// Sends the request as the last one on `connection`, and reads the whole response.
+    async fn send_last(&self, mut connection: Connection) -> io::Result<Response> {
+        let head = connection.send(&self.clone().header("connection", "close")).await?;
+        let body = String::from_utf8(connection.read_body().await?).map_err(io::Error::other)?;
+        Ok(Response { status: head.status, head: header_lines(&head.headers).to_lowercase(), body })
     }
 }
 
@@ -183,29 +156,10 @@ impl Request {
 pub struct Response {
     /// The status code, such as 200.
     pub status: u16,
-    /// The status line and the headers, in lower case.
+    /// The headers in lower case, as lines of `name: value`.
     pub head: String,
-    /// Everything after the headers.
+    /// The body, without any chunked encoding.
     pub body: String,
-}
-
-impl Response {
-    /// Parses a complete response.
-    ///
-    /// # Errors
-    /// Fails if the head is incomplete or has no status code.
-    pub fn parse(text: &str) -> io::Result<Response> {
-        let (head, body) = text.split_once("\r\n\r\n").ok_or_else(|| not_http(text))?;
-        let status = parse_status(head)?;
-        Ok(Response { status, head: head.to_lowercase(), body: body.to_string() })
-    }
-}
-
-/// An HTTP/1.1 connection that stays open. Its requests must be `keep_alive` or `chunked`.
-pub struct Connection {
-    stream: BufReader<tokio::net::TcpStream>,
-    /// Bytes of a chunked body that `read_line` has received but not returned yet.
-    buffered: Vec<u8>,
 }
 
 /// The start of a response on a [`Connection`].
@@ -213,92 +167,173 @@ pub struct Connection {
 pub struct Head {
     /// The status code, such as 200.
     pub status: u16,
-    /// `None` for a chunked body.
-    pub content_length: Option<usize>,
+    headers: HeaderMap,
+}
+
+impl Head {
+    /// Whether the length of the body is unknown, as for a stream.
+    pub fn is_chunked(&self) -> bool {
+        !self.headers.contains_key(CONTENT_LENGTH)
+    }
+
     /// Whether the server closes the connection after this response.
-    pub closes_connection: bool,
+    pub fn closes_connection(&self) -> bool {
+        self.headers.get(CONNECTION).is_some_and(|value| value == "close")
+    }
+}
+
+/// A byte stream to a server. It is boxed, so that hyper's client is compiled only once.
+pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Socket for T {}
+
+type RequestBody = BoxBody<Bytes, Infallible>;
+
+/// A connection that stays open until it is dropped.
+pub struct Connection {
+    sender: SendRequest<RequestBody>,
+    /// Owns the socket.
+    task: JoinHandle<hyper::Result<()>>,
+    /// Continues the body of the last request, if it is a stream.
+    chunks: Option<mpsc::Sender<Bytes>>,
+    /// The unread part of the last response.
+    body: Option<Incoming>,
+    /// Bytes of the body that have been received but not returned yet.
+    buffered: Vec<u8>,
 }
 
 #[expect(clippy::missing_errors_doc, reason = "all methods fail on I/O errors and invalid HTTP")]
 impl Connection {
     /// Connects to `url`, which is `http://HOST:PORT` or `HOST:PORT`.
     pub async fn open(url: &str) -> io::Result<Connection> {
-        let stream = tokio::net::TcpStream::connect(url.trim_start_matches("http://")).await?;
-        Ok(Connection { stream: BufReader::new(stream), buffered: Vec::new() })
+        let stream = TcpStream::connect(url.trim_start_matches("http://")).await?;
+        Connection::over(Box::new(stream)).await
     }
 
     /// Sends a request, and reads its response up to the body.
     pub async fn send(&mut self, request: &Request) -> io::Result<Head> {
-        self.stream.write_all(&request.encode()).await?;
-
-        let mut text = String::new();
-        while !text.ends_with("\r\n\r\n") {
-            if self.stream.read_line(&mut text).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-        }
-
-        let text = text.to_lowercase();
-        let header = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
-        Ok(Head {
-            status: parse_status(&text)?,
-            content_length: header("content-length:").and_then(|value| value.trim().parse().ok()),
-            closes_connection: header("connection:").is_some_and(|value| value.trim() == "close"),
-        })
+        self.exchange(request.message.clone().map(|body| Full::new(body).boxed())).await
     }
 
-    /// Sends more of the body of a `chunked` request.
+    /// Like `send`, but the request's body is only the first chunk of a stream, which
+    /// [`Connection::send_chunk`] continues.
+    pub async fn send_streaming(&mut self, request: &Request) -> io::Result<Head> {
+        let (sender, rest) = mpsc::channel(0);
+        self.chunks = Some(sender);
+
+        let message = request.message.clone().map(|first| {
+            let frames = stream::iter([first]).chain(rest).map(|chunk| Ok(Frame::data(chunk)));
+            BoxBody::new(StreamBody::new(frames))
+        });
+        self.exchange(message).await
+    }
+
+    /// Sends more of a streaming request. The chunk is sent even if the connection is dropped next,
+    /// because the channel has no buffer.
     pub async fn send_chunk(&mut self, data: &str) -> io::Result<()> {
-        self.stream.write_all(&chunk(data.as_bytes())).await
+        let chunks = self.chunks.as_mut().expect("the request should be a stream");
+        chunks.send(data.to_string().into()).await.map_err(io::Error::other)
     }
 
-    /// Reads the whole body that follows `head`.
-    pub async fn read_body(&mut self, head: &Head) -> io::Result<Vec<u8>> {
-        if let Some(length) = head.content_length {
-            let mut body = vec![0; length];
-            self.stream.read_exact(&mut body).await?;
-            return Ok(body);
-        }
-
-        while self.read_chunk().await? > 0 {}
+    /// Reads the rest of the response's body.
+    pub async fn read_body(&mut self) -> io::Result<Vec<u8>> {
+        while self.read_frame().await? {}
         Ok(std::mem::take(&mut self.buffered))
     }
 
-    /// Reads the next line of a chunked body, or its remainder if the body ends first.
+    /// Reads the next line of the response's body, or its remainder if the body ends first.
     pub async fn read_line(&mut self) -> io::Result<Vec<u8>> {
         loop {
             if let Some(end) = self.buffered.iter().position(|byte| *byte == b'\n') {
                 return Ok(self.buffered.drain(..=end).collect());
             }
-            if self.read_chunk().await? == 0 {
+            if !self.read_frame().await? {
                 return Ok(std::mem::take(&mut self.buffered));
             }
         }
     }
 
-    /// Appends one chunk to `buffered`, and returns its length.
-    async fn read_chunk(&mut self) -> io::Result<usize> {
-        let mut line = String::new();
-        self.stream.read_line(&mut line).await?;
-        let length = usize::from_str_radix(line.trim(), 16).map_err(|_| not_http(&line))?;
+    async fn over(socket: Box<dyn Socket>) -> io::Result<Connection> {
+        let (sender, driver) = handshake(TokioIo::new(socket)).await.map_err(io::Error::other)?;
+        let task = tokio::spawn(driver);
+        Ok(Connection { sender, task, chunks: None, body: None, buffered: Vec::new() })
+    }
 
-        let mut data = vec![0; length + "\r\n".len()];
-        self.stream.read_exact(&mut data).await?;
-        self.buffered.extend_from_slice(&data[..length]);
-        Ok(length)
+    async fn exchange(&mut self, message: hyper::Request<RequestBody>) -> io::Result<Head> {
+        self.sender.ready().await.map_err(io::Error::other)?;
+        let response = self.sender.send_request(message).await.map_err(io::Error::other)?;
+
+        let (head, body) = response.into_parts();
+        self.body = Some(body);
+        Ok(Head { status: head.status.as_u16(), headers: head.headers })
+    }
+
+    /// Appends the next part of the body to `buffered`. Returns `false` at the end of the body.
+    async fn read_frame(&mut self) -> io::Result<bool> {
+        let body = self.body.as_mut().expect("a request should have been sent");
+        let Some(frame) = body.frame().await else { return Ok(false) };
+        if let Some(data) = frame.map_err(io::Error::other)?.data_ref() {
+            self.buffered.extend_from_slice(data);
+        }
+        Ok(true)
     }
 }
 
-/// Encodes a chunk: a line with its length in hexadecimal, then its data, and then CRLF.
-fn chunk(data: &[u8]) -> Vec<u8> {
-    [format!("{:x}\r\n", data.len()).as_bytes(), data, b"\r\n"].concat()
+impl Drop for Connection {
+    /// Disconnects like a client that crashed. hyper would first complete a streaming request.
+    fn drop(&mut self) {
+        self.task.abort();
+    }
 }
 
-/// Parses the status code at the start of a response.
-fn parse_status(text: &str) -> io::Result<u16> {
-    text.split(' ').nth(1).and_then(|code| code.parse().ok()).ok_or_else(|| not_http(text))
+fn header_lines(headers: &HeaderMap) -> String {
+    let mut lines = String::new();
+    for (name, value) in headers {
+        lines += &format!("{name}: {}\r\n", String::from_utf8_lossy(value.as_bytes()));
+    }
+    lines
 }
 
-fn not_http(text: &str) -> io::Error {
-    io::Error::other(format!("not an HTTP response: {text:?}"))
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::net::TcpListener;
+
+    async fn listen() -> (TcpListener, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        (listener, address)
+    }
+
+    #[tokio::test]
+    async fn blocking_request_times_out_inside_a_runtime() {
+        let (_silent, address) = listen().await;
+
+        let response = Request::get(&address, "/").send_with_timeout(Duration::from_millis(10));
+        assert_eq!(response.unwrap_err().kind(), io::ErrorKind::TimedOut);
+    }
+
+    /// Tests of disconnects depend on this behavior, but would also pass without it.
+    #[tokio::test]
+    async fn dropped_stream_has_sent_its_chunks_but_not_its_end() {
+        let (listener, address) = listen().await;
+        let client = async {
+            let mut connection = Connection::open(&address).await.unwrap();
+            connection.send_streaming(&Request::post(&address, "/").body("a")).await.unwrap();
+            connection.send_chunk("bc").await.unwrap();
+        };
+        let server = async {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            socket.read_u8().await.unwrap();
+            let head = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
+            socket.write_all(head).await.unwrap();
+
+            let mut received = String::new();
+            socket.read_to_string(&mut received).await.unwrap();
+            received
+        };
+
+        let ((), received) = tokio::join!(client, server);
+        assert!(received.ends_with("\r\n\r\n1\r\na\r\n2\r\nbc\r\n"), "{received:?}");
+    }
 }

@@ -7,14 +7,14 @@ use std::time::Duration;
 pub use metrics_page::{MetricsPage, Sample};
 
 /// Keeps a hung process from blocking the thread forever.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Fetches and parses `/metrics`.
 ///
 /// # Errors
 /// Fails if the request fails or the response is not a valid metrics page.
 pub fn scrape(url: &str) -> io::Result<MetricsPage> {
-    parse(&Request::get(url, "/metrics").send_with_timeout(READ_TIMEOUT)?)
+    parse(&Request::get(url, "/metrics").send_with_timeout(TIMEOUT)?)
 }
 
 /// The async version of [`scrape`].
