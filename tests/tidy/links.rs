@@ -1,7 +1,10 @@
 //! Checks that the links, anchors, source paths and linked items in all Markdown files exist.
 
+use pulldown_cmark::{CodeBlockKind, Event, LinkType, Options, Parser, Tag, TagEnd};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// A code span with one of these prefixes is a path relative to the repository root.
 const SOURCE_DIRS: [&str; 10] = [
@@ -17,12 +20,87 @@ const SOURCE_DIRS: [&str; 10] = [
     "xtask/",
 ];
 
+/// Markdown pages by their canonical path.
+type Pages = BTreeMap<PathBuf, Page>;
+
+/// All pages of the repository, parsed once for all tests.
+static PAGES: LazyLock<Pages> = LazyLock::new(|| read_pages(root()));
+
+/// The parts of a Markdown page that the tests check.
+#[derive(Default)]
+struct Page {
+    /// The destinations of links and images.
+    links: Vec<String>,
+    /// The text and destination of each link whose text is a single code span.
+    code_links: Vec<(String, String)>,
+    /// The anchors of the headings.
+    anchors: Vec<String>,
+    code_spans: Vec<String>,
+    rust_blocks: Vec<String>,
+}
+
+impl Page {
+    fn parse(markdown: &str) -> Page {
+        let events = Vec::from_iter(Parser::new_ext(markdown, Options::ENABLE_TABLES));
+
+        let mut page = Page::default();
+        for (index, event) in events.iter().enumerate() {
+            let rest = &events[index + 1..];
+            match event {
+                Event::Start(Tag::Link { link_type: LinkType::Email, .. }) => {}
+                Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => {
+                    page.links.push(dest_url.to_string());
+                    if let [Event::Code(code), Event::End(TagEnd::Link), ..] = rest {
+                        page.code_links.push((code.to_string(), dest_url.to_string()));
+                    }
+                }
+                Event::Start(heading @ Tag::Heading { .. }) => {
+                    page.anchors.push(anchor(&text_until(heading.to_end(), rest)));
+                }
+                Event::Start(Tag::CodeBlock(CodeBlockKind::Fenced(info))) if &**info == "rust" => {
+                    page.rust_blocks.push(text_until(TagEnd::CodeBlock, rest));
+                }
+                Event::Code(code) => page.code_spans.push(code.to_string()),
+                _ => {}
+            }
+        }
+        page
+    }
+}
+
+/// The text before `end`, without markup.
+fn text_until(end: TagEnd, events: &[Event<'_>]) -> String {
+    let mut text = String::new();
+    for event in events.iter().take_while(|event| **event != Event::End(end)) {
+        if let Event::Text(part) | Event::Code(part) = event {
+            text += part;
+        }
+    }
+    text
+}
+
+/// The anchor that GitHub gives to a heading.
+fn anchor(title: &str) -> String {
+    let words = title.to_lowercase().replace(' ', "-");
+    words.replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
+}
+
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-fn pages(dir: &Path) -> Vec<PathBuf> {
-    files(dir, ".md")
+fn read_pages(dir: &Path) -> Pages {
+    let mut pages = Pages::new();
+    for path in files(dir, ".md") {
+        let page = Page::parse(&fs::read_to_string(&path).unwrap());
+        pages.insert(path.canonicalize().unwrap(), page);
+    }
+    pages
+}
+
+/// The page at `path`, which is relative to the repository root.
+fn page_at(path: &str) -> &'static Page {
+    &PAGES[&root().join(path).canonicalize().unwrap()]
 }
 
 /// Lists files under `dir` with the suffix `end`, skipping build output and hidden directories.
@@ -40,26 +118,19 @@ fn files(dir: &Path, end: &str) -> Vec<PathBuf> {
     found
 }
 
-/// A page without its fenced code blocks.
-fn prose(page: &Path) -> String {
-    fs::read_to_string(page).unwrap().split("```").step_by(2).collect()
+/// The relative links on the page at `path` that point to a missing file or heading.
+fn broken_links<'a>(pages: &'a Pages, path: &Path) -> Vec<&'a String> {
+    let relative = pages[path].links.iter().filter(|link| !link.contains("://"));
+    relative.filter(|link| !resolves(pages, path, link)).collect()
 }
 
-/// The anchor that GitHub gives to a line, if it is a heading.
-fn anchor(line: &str) -> Option<String> {
-    let title = line.strip_prefix('#')?.trim_start_matches('#').trim().to_lowercase();
-    Some(title.replace(' ', "-").replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), ""))
-}
-
-/// Whether a link on `page` points to an existing file and, if it has a fragment, heading.
-fn resolves(page: &Path, link: &str) -> bool {
+fn resolves(pages: &Pages, path: &Path, link: &str) -> bool {
     let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
-    let target = if file.is_empty() { page.to_path_buf() } else { page.with_file_name(file) };
-    if !target.exists() {
-        return false;
-    }
+    let target = if file.is_empty() { path.to_path_buf() } else { path.with_file_name(file) };
+    let Ok(target) = target.canonicalize() else { return false };
 
-    fragment.is_empty() || prose(&target).lines().filter_map(anchor).any(|found| found == fragment)
+    fragment.is_empty()
+        || pages.get(&target).is_some_and(|page| page.anchors.iter().any(|name| name == fragment))
 }
 
 /// Whether `source` defines the last segment of `path`, such as `Log::push`, and names the others.
@@ -74,15 +145,14 @@ fn defines(source: &str, path: &str) -> bool {
         && parents.split_terminator("::").all(|parent| words.contains(&parent))
 }
 
-/// Fails with everything that `find_broken` returns for any page and its prose.
-fn check(find_broken: impl for<'a> Fn(&Path, &'a str) -> Vec<&'a str>) {
-    let pages = pages(root());
-    assert!(pages.contains(&root().join("README.md")));
+/// Fails with everything that `find_broken` returns for any page.
+fn check(find_broken: impl Fn(&Path, &'static Page) -> Vec<&'static String>) {
+    assert!(!page_at("README.md").links.is_empty());
 
     let mut broken = Vec::new();
-    for page in pages {
-        for name in find_broken(&page, &prose(&page)) {
-            broken.push(format!("{}: {name} does not exist", page.display()));
+    for (path, page) in PAGES.iter() {
+        for name in find_broken(path, page) {
+            broken.push(format!("{}: {name} does not exist", path.display()));
         }
     }
     assert!(broken.is_empty(), "\n{}", broken.join("\n"));
@@ -90,23 +160,51 @@ fn check(find_broken: impl for<'a> Fn(&Path, &'a str) -> Vec<&'a str>) {
 
 #[test]
 fn relative_links_and_their_anchors_exist() {
-    check(|page, text| {
-        let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
-        links.filter(|link| !link.contains("://") && !resolves(page, link)).collect()
-    });
+    check(|path, _| broken_links(&PAGES, path));
+}
+
+#[test]
+fn broken_links_and_anchors_are_found_outside_code() {
+    let index = "# Index
+[file](other.md) [anchor](other.md#the---flag-option) [own](#index) [web](https://example.org/a)
+[file](missing.md) [anchor](other.md#missing) [comment](other.md#comment) ![image](missing.png)
+
+| Table |
+|---|
+| [reference][label] |
+
+[label]: reference.md
+
+`[span](span.md)`
+
+~~~
+[fenced](fenced.md)
+~~~
+
+    [indented](indented.md)
+";
+    let dir = harness::scratch_dir("links").unwrap().canonicalize().unwrap();
+    fs::write(dir.join("index.md"), index).unwrap();
+    fs::write(dir.join("other.md"), "## The `--flag` *option*\n```\n# comment\n```\n").unwrap();
+
+    assert_eq!(
+        broken_links(&read_pages(&dir), &dir.join("index.md")),
+        ["missing.md", "other.md#missing", "other.md#comment", "missing.png", "reference.md"]
+    );
+    fs::remove_dir_all(dir).unwrap();
 }
 
 /// If the text of a link to a Rust file is an identifier in backticks, that file must define it.
 #[test]
 fn linked_items_exist() {
-    check(|page, text| {
-        let links = text.split("[`").skip(1).filter_map(|rest| rest.split_once("`]("));
+    assert!(!page_at("ARCHITECTURE.md").code_links.is_empty());
+
+    check(|path, page| {
         let mut missing = Vec::new();
-        for (item, rest) in links {
-            let file = rest.split(')').next().unwrap();
+        for (item, file) in &page.code_links {
             let is_item = item.chars().all(|c| c.is_alphanumeric() || "_:".contains(c));
             if is_item && file.ends_with(".rs") {
-                let source = fs::read_to_string(page.with_file_name(file)).unwrap_or_default();
+                let source = fs::read_to_string(path.with_file_name(file)).unwrap_or_default();
                 if !defines(&source, item) {
                     missing.push(item);
                 }
@@ -119,12 +217,11 @@ fn linked_items_exist() {
 #[test]
 fn the_manual_lists_every_page() {
     let docs = root().join("docs");
-    let summary = root().join("docs/SUMMARY.md");
-    let listed = prose(&summary);
+    let listed = &page_at("docs/SUMMARY.md").links;
 
-    for page in pages(&docs).iter().filter(|page| **page != summary) {
-        let name = page.strip_prefix(&docs).unwrap().display();
-        assert!(listed.contains(&format!("]({name})")), "add {name} to docs/SUMMARY.md");
+    for path in files(&docs, ".md") {
+        let name = path.strip_prefix(&docs).unwrap().display().to_string();
+        assert!(name == "SUMMARY.md" || listed.contains(&name), "add {name} to docs/SUMMARY.md");
     }
 }
 
@@ -145,8 +242,10 @@ fn pages_referenced_by_programs_exist() {
 
 #[test]
 fn source_paths_in_code_spans_exist() {
-    check(|_, text| {
-        let spans = text.split('`').skip(1).step_by(2);
+    assert!(!page_at("ARCHITECTURE.md").code_spans.is_empty());
+
+    check(|_, page| {
+        let spans = page.code_spans.iter();
         let paths = spans.filter(|span| SOURCE_DIRS.iter().any(|dir| span.starts_with(dir)));
         let is_pattern = |path: &str| path.contains(['*', '{', '<', ' ']);
         paths.filter(|path| !is_pattern(path) && !root().join(path).exists()).collect()
@@ -159,9 +258,8 @@ fn documented_scenarios_match_their_source() {
     let source: String = sources.iter().map(|path| fs::read_to_string(path).unwrap()).collect();
 
     for page in ["README.md", "docs/tutorials/scenarios.md"] {
-        let text = fs::read_to_string(root().join(page)).unwrap();
-        let blocks = text.split("```").filter_map(|block| block.strip_prefix("rust\n"));
-        let examples: Vec<&str> = blocks.filter(|code| code.contains("Scenario::new")).collect();
+        let blocks = page_at(page).rust_blocks.iter();
+        let examples = Vec::from_iter(blocks.filter(|code| code.contains("Scenario::new")));
 
         assert!(!examples.is_empty(), "{page} shows no scenario");
         for example in examples {
