@@ -7,7 +7,7 @@ use crate::clients::scraper::PAGE_TIMEOUT;
 use crate::members::cluster::Cluster;
 use crate::network::addresses::client_address;
 use crate::network::http;
-use metrics_page::MetricsPage;
+use detcd_metrics_page::MetricsPage;
 use sim_check::guarantee::Guarantee;
 use sim_check::history::requests;
 use sim_machine::time::Nanos;
@@ -54,7 +54,7 @@ enum MetricsError {
     #[error("to serve /metrics")]
     NotServed,
     #[error("to export its metrics: {0}")]
-    Page(#[from] metrics_page::Error),
+    Page(#[from] detcd_metrics_page::Error),
     #[error("to show 0 for {name}")]
     NotIdle { name: &'static str },
     #[error("to count {count} calls as handled")]

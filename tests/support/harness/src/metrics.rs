@@ -4,7 +4,7 @@ use crate::http::{Request, Response};
 use std::io;
 use std::time::Duration;
 
-pub use metrics_page::{MetricsPage, Sample};
+pub use detcd_metrics_page::{MetricsPage, Sample};
 
 /// Keeps a hung process from blocking the thread forever.
 const TIMEOUT: Duration = Duration::from_secs(60);
