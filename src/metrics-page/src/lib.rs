@@ -1,7 +1,7 @@
-//! Parses the Prometheus text format for the tests, the simulator and the benchmarks.
+//! Parses the Prometheus text format for `detcdctl`, the simulator, the tests and the benchmarks.
 //!
-//! A failed scrape or a missing metric is an error and never 0, which would satisfy most upper
-//! bounds. The crate does no I/O, because real and simulated members need different HTTP clients.
+//! A missing metric is an error and never 0, which would satisfy most upper bounds. The crate does
+//! no I/O, because real and simulated members need different HTTP clients.
 
 /// Why a metric has no value.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -41,16 +41,21 @@ impl Sample {
         labels_of(&self.series)
     }
 
+    /// The value of the label `name`.
+    pub fn label(&self, name: &str) -> Option<&str> {
+        self.labels().find(|(found, _)| *found == name).map(|(_, value)| value)
+    }
+
     fn matches(&self, selector: &str) -> bool {
         self.name() == name_of(selector)
             && labels_of(selector).all(|wanted| self.labels().any(|label| label == wanted))
     }
 }
 
-/// The result of a successful scrape.
-#[derive(Debug)]
+/// The metrics of one scrape.
+#[derive(Debug, Default)]
 pub struct MetricsPage {
-    /// All samples, in page order. There is at least one.
+    /// All samples, in page order.
     pub samples: Vec<Sample>,
     /// The name and type of each metric, such as `counter`.
     pub types: Vec<(String, String)>,
@@ -66,34 +71,39 @@ impl MetricsPage {
             return Err(Error::Status(status));
         }
 
-        let mut samples = Vec::new();
-        let mut types = Vec::new();
+        let mut page = MetricsPage::default();
         for line in body.lines() {
-            let malformed = || Error::Malformed(line.to_string());
-            if let Some(declaration) = line.strip_prefix("# TYPE ") {
-                let (name, kind) = declaration.split_once(' ').ok_or_else(malformed)?;
-                types.push((name.to_string(), kind.to_string()));
-            } else if !line.starts_with('#') {
-                let (series, value) = line.rsplit_once(' ').ok_or_else(malformed)?;
-                let value = value.parse().map_err(|_| malformed())?;
-                samples.push(Sample { series: series.to_string(), value });
-            }
+            page.add_line(line)?;
         }
 
-        if samples.is_empty() {
+        if page.samples.is_empty() {
             return Err(Error::Empty);
         }
-        Ok(MetricsPage { samples, types })
+        Ok(page)
     }
 
-    /// The sum of the series that match `selector`. As in PromQL, `name` selects all series of a
-    /// metric, and `name{a="x",b="y"}` those that have at least these labels.
+    /// Parses the valid lines of `body` and skips the others, so that diagnostic tools can still
+    /// use a page that a proxy has altered. The result may have no samples.
+    pub fn parse_lossy(body: &str) -> MetricsPage {
+        let mut page = MetricsPage::default();
+        for line in body.lines() {
+            page.add_line(line).ok();
+        }
+        page
+    }
+
+    /// The series that match `selector`. As in PromQL, `name` selects all series of a metric, and
+    /// `name{a="x",b="y"}` those that have at least these labels.
+    pub fn select(&self, selector: &str) -> impl Iterator<Item = &Sample> {
+        self.samples.iter().filter(move |sample| sample.matches(selector))
+    }
+
+    /// The sum of the series that [match](MetricsPage::select) `selector`.
     ///
     /// # Errors
     /// Fails with [`Error::Missing`] if no series matches.
     pub fn value(&self, selector: &str) -> Result<f64, Error> {
-        let matching = self.samples.iter().filter(|sample| sample.matches(selector));
-        let sum = matching.map(|sample| sample.value).reduce(|sum, value| sum + value);
+        let sum = self.select(selector).map(|sample| sample.value).reduce(|sum, value| sum + value);
         sum.ok_or_else(|| Error::Missing(selector.to_string()))
     }
 
@@ -104,9 +114,22 @@ impl MetricsPage {
     /// Fails with [`Error::Missing`] if no series of this page matches.
     pub fn increase(&self, before: &MetricsPage, selector: &str) -> Result<f64, Error> {
         let still_exists = |old: &&Sample| self.samples.iter().any(|new| new.series == old.series);
-        let earlier = before.samples.iter().filter(|sample| sample.matches(selector));
+        let earlier = before.select(selector);
         let earlier_sum: f64 = earlier.filter(still_exists).map(|sample| sample.value).sum();
         Ok(self.value(selector)? - earlier_sum)
+    }
+
+    fn add_line(&mut self, line: &str) -> Result<(), Error> {
+        let malformed = || Error::Malformed(line.to_string());
+        if let Some(declaration) = line.strip_prefix("# TYPE ") {
+            let (name, kind) = declaration.split_once(' ').ok_or_else(malformed)?;
+            self.types.push((name.to_string(), kind.to_string()));
+        } else if !line.starts_with('#') {
+            let (series, value) = line.rsplit_once(' ').ok_or_else(malformed)?;
+            let value = value.parse().map_err(|_| malformed())?;
+            self.samples.push(Sample { series: series.to_string(), value });
+        }
+        Ok(())
     }
 }
 
@@ -158,6 +181,21 @@ calls_pending 0
         for selector in ["call", "pending", r#"calls{code="O"}"#, "calls{code=OK}"] {
             assert_eq!(page.value(selector), Err(Error::Missing(selector.to_string())));
         }
+    }
+
+    #[test]
+    fn lossy_parsing_skips_malformed_lines() {
+        let page = MetricsPage::parse_lossy("a 1\n\nnot found\n# TYPE\na{x=\"1\"} 2\na{x=\"2");
+
+        assert_eq!(page.value("a"), Ok(3.0));
+    }
+
+    #[test]
+    fn label_is_found_by_its_whole_name() {
+        let page = MetricsPage::parse_lossy(r#"a{file="x",le="0.5"} 1"#);
+
+        assert_eq!(page.samples[0].label("le"), Some("0.5"));
+        assert_eq!(page.samples[0].label("e"), None);
     }
 
     #[test]

@@ -1,23 +1,24 @@
 //! The metrics of one member, from `/metrics` on its client port.
 
 use detcd_client::{Client, Connector};
+use detcd_metrics_page::{MetricsPage, Sample};
 
 /// The metrics that have a `client` label.
 const PER_CLIENT: [&str; 3] =
-    ["detcd_client_bytes{", "detcd_client_requests{", "detcd_client_limited{"];
+    ["detcd_client_bytes", "detcd_client_requests", "detcd_client_limited"];
 /// The read limit for `/metrics/clients`. Real responses are much shorter.
 const NAMED_BYTES_MAX: usize = 1 << 16;
 
-/// Metrics in the Prometheus text format.
+/// One scrape of a member.
 pub(crate) struct Metrics {
-    text: String,
+    page: MetricsPage,
     /// The response's `Date` header, which gives the member's time to the second.
     pub(crate) date: Option<String>,
 }
 
 impl Metrics {
     pub(crate) fn parse(text: &str) -> Metrics {
-        Metrics { text: text.to_string(), date: None }
+        Metrics { page: MetricsPage::parse_lossy(text), date: None }
     }
 
     pub(crate) async fn read(connector: &Connector) -> anyhow::Result<Metrics> {
@@ -30,8 +31,9 @@ impl Metrics {
 
     /// Replaces the opaque client labels with names, if the member reveals them to `client`.
     pub(crate) async fn name_clients(&mut self, client: &Client) {
-        let is_per_client = |line: &str| PER_CLIENT.iter().any(|name| line.starts_with(name));
-        if !self.text.lines().any(|line| is_per_client(line) && line.contains(":#")) {
+        let is_per_client = |sample: &Sample| PER_CLIENT.contains(&sample.name());
+        let is_opaque = |sample: &Sample| is_per_client(sample) && sample.series.contains(":#");
+        if !self.page.samples.iter().any(is_opaque) {
             return;
         }
 
@@ -42,34 +44,20 @@ impl Metrics {
         if let Ok(response) = response.await
             && response.status().is_success()
         {
-            let named = String::from_utf8_lossy(response.body());
-            let others = self.text.lines().filter(|line| !is_per_client(line));
-            self.text = Vec::from_iter(others.chain(named.lines())).join("\n");
+            let named = MetricsPage::parse_lossy(&String::from_utf8_lossy(response.body()));
+            self.page.samples.retain(|sample| !is_per_client(sample));
+            self.page.samples.extend(named.samples);
         }
-    }
-
-    /// All values of a metric, each with its labels.
-    fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
-        self.text.lines().filter_map(move |line| {
-            let rest = line.strip_prefix(name)?;
-            let (labels, value) = match rest.strip_prefix('{') {
-                Some(rest) => rest.rsplit_once("} ")?,
-                None => ("", rest.strip_prefix(' ')?),
-            };
-            Some((labels, value.parse().ok()?))
-        })
     }
 
     /// A metric's value, summed over all its series.
     pub(crate) fn value(&self, name: &str) -> Option<f64> {
-        self.values(name).map(|(_, value)| value).reduce(|sum, value| sum + value)
+        self.page.value(name).ok()
     }
 
     /// Whether the member with this ID responded to this member's last request at its peer URLs.
     pub(crate) fn reaches_peer(&self, id: u64) -> bool {
-        let label = format!("Remote=\"{id:x}\"");
-        let mut peers = self.values("etcd_network_active_peers");
-        peers.any(|(labels, value)| labels.contains(&label) && value > 0.0)
+        self.value_or_zero(&format!("etcd_network_active_peers{{Remote=\"{id:x}\"}}")) > 0.0
     }
 
     /// Like `value`, with 0 for a metric that the member does not have.
@@ -79,41 +67,36 @@ impl Metrics {
 
     /// Whether the member has applied an alarm of this kind, such as `CORRUPT`.
     pub(crate) fn has_alarm(&self, kind: &str) -> bool {
-        let label = format!("alarm_type=\"{kind}\"");
-        let mut alarms = self.values("etcd_debugging_server_alarms");
-        alarms.any(|(labels, value)| labels.contains(&label) && value > 0.0)
+        self.value_or_zero(&format!("etcd_debugging_server_alarms{{alarm_type=\"{kind}\"}}")) > 0.0
     }
 
-    /// The `client` label and value of each series of metric `name` whose labels contain `with`.
-    pub(crate) fn by_client<'a>(
-        &'a self,
-        name: &'a str,
-        with: &'a str,
-    ) -> impl Iterator<Item = (&'a str, f64)> {
-        self.values(name)
-            .filter(move |(labels, _)| labels.contains(with))
-            .filter_map(|(labels, value)| Some((label(labels, "client")?, value)))
+    /// The `client` label and value of each series that matches `selector`.
+    pub(crate) fn by_client(&self, selector: &str) -> impl Iterator<Item = (&str, f64)> {
+        self.page
+            .select(selector)
+            .filter_map(|sample| Some((sample.label("client")?, sample.value)))
     }
 
     /// The clients that were rejected or evicted in the last minute, each with the action taken.
     pub(crate) fn limited_clients(&self) -> impl Iterator<Item = (&str, &'static str)> {
-        let actions = [("action=\"rejected\"", "rejected"), ("action=\"evicted\"", "evicted")];
-        actions.into_iter().flat_map(|(label, action)| {
-            self.by_client("detcd_client_limited", label).map(move |(client, _)| (client, action))
-        })
+        let rejected = self.by_client(r#"detcd_client_limited{action="rejected"}"#);
+        let evicted = self.by_client(r#"detcd_client_limited{action="evicted"}"#);
+        let rejected = rejected.map(|(client, _)| (client, "rejected"));
+        rejected.chain(evicted.map(|(client, _)| (client, "evicted")))
     }
 
     /// The `file` label and value of each series of metric `name`.
-    pub(crate) fn by_file<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
-        self.values(name).filter_map(|(labels, value)| Some((label(labels, "file")?, value)))
+    pub(crate) fn by_file(&self, name: &str) -> impl Iterator<Item = (&str, f64)> {
+        self.page.select(name).filter_map(|sample| Some((sample.label("file")?, sample.value)))
     }
 
     /// A histogram, with the buckets of all its series added up.
     pub(crate) fn histogram(&self, name: &str) -> Histogram {
         let mut buckets: Vec<Bucket> = Vec::new();
-        for (labels, count) in self.values(&format!("{name}_bucket")) {
-            let bound = label(labels, "le").and_then(|bound| bound.parse().ok());
+        for sample in self.page.select(&format!("{name}_bucket")) {
+            let bound = sample.label("le").and_then(|bound| bound.parse().ok());
             let upper_bound = bound.unwrap_or(f64::INFINITY);
+            let count = sample.value;
             match buckets.iter_mut().find(|bucket| bucket.upper_bound == upper_bound) {
                 Some(bucket) => bucket.count += count,
                 None => buckets.push(Bucket { upper_bound, count }),
@@ -123,12 +106,6 @@ impl Metrics {
         buckets.sort_by(|left, right| left.upper_bound.total_cmp(&right.upper_bound));
         Histogram { buckets }
     }
-}
-
-/// The value of one label in a list such as `action="rejected",client="user:ann"`.
-fn label<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
-    let (_, rest) = labels.split_once(&format!("{name}=\""))?;
-    rest.split('"').next()
 }
 
 /// A cumulative histogram. Its buckets are in ascending order.

@@ -241,10 +241,10 @@ fn clients(cluster: &Cluster<'_>) -> Line<'static> {
         for (client, action) in metrics.limited_clients() {
             loads.entry(host_or_name(client)).or_default().action = Some(action);
         }
-        for (client, calls) in metrics.by_client("detcd_client_requests", "") {
+        for (client, calls) in metrics.by_client("detcd_client_requests") {
             loads.entry(host_or_name(client)).or_default().calls_per_second += calls as u64;
         }
-        for (client, held) in metrics.by_client("detcd_client_bytes", "") {
+        for (client, held) in metrics.by_client("detcd_client_bytes") {
             loads.entry(host_or_name(client)).or_default().held_bytes += held as u64;
         }
     }
