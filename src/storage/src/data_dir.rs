@@ -11,7 +11,7 @@ use crate::wal::location::{self, WalDir};
 use crate::wal::segment;
 use detcd_env::Disk;
 use detcd_raft::Entry;
-use detcd_state::apply::compatibility::check_entries;
+use detcd_state::apply::compatibility::{Unsupported, check_entries};
 use detcd_state::apply::operations::FEATURE_VERSION;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,6 +43,8 @@ pub struct DataDir {
     wal: WalDir,
     /// Whether the WAL is on a different file system. Not detected when opened read-only.
     is_wal_on_separate_volume: bool,
+    /// See `accept_followed`.
+    accepts_followed: bool,
     _lock: Box<dyn Send + Sync>,
 }
 
@@ -83,8 +85,14 @@ impl DataDir {
         let wal = location::locate(&*disk, &root.join(MEMBER), wal_dir).await?;
         let is_wal_on_separate_volume =
             wal.is_separate && disk.are_on_different_volumes(&wal.dir, &root.join(MEMBER)).await;
-        let data_dir =
-            DataDir { disk, root: root.to_path_buf(), wal, is_wal_on_separate_volume, _lock: lock };
+        let data_dir = DataDir {
+            disk,
+            root: root.to_path_buf(),
+            wal,
+            is_wal_on_separate_volume,
+            accepts_followed: false,
+            _lock: lock,
+        };
         directory::make_durable(&*data_dir.disk, &data_dir.checkpoint_dir()).await?;
         data_dir.check_writable().await?;
         Ok(data_dir)
@@ -105,8 +113,15 @@ impl DataDir {
             root: root.to_path_buf(),
             wal,
             is_wal_on_separate_volume: false,
+            accepts_followed: false,
             _lock: lock,
         })
+    }
+
+    /// Lets `Salvage` and `ReadableLog` return the retired section and entries of `--follow`
+    /// instead of failing. Only for an offline conversion, which must interpret them itself.
+    pub fn accept_followed(self) -> DataDir {
+        DataDir { accepts_followed: true, ..self }
     }
 
     /// Checks that files can be created here, before Raft first needs to write.
@@ -126,7 +141,19 @@ impl DataDir {
     /// Checks that this build supports `entries`, which were read from this directory's WAL.
     pub(crate) fn check_supported(&self, entries: &[Entry]) -> Result<(), StorageError> {
         check_entries(entries, FEATURE_VERSION)
-            .map_err(|reason| StorageError::Unsupported { path: self.wal_dir(), reason })
+            .or_else(|reason| self.reject_unless_accepted(self.wal_dir(), reason))
+    }
+
+    /// Fails because the contents of `path` are unsupported, unless `accept_followed` covers them.
+    pub(crate) fn reject_unless_accepted(
+        &self,
+        path: PathBuf,
+        reason: Unsupported,
+    ) -> Result<(), StorageError> {
+        if self.accepts_followed && reason == Unsupported::Followed {
+            return Ok(());
+        }
+        Err(StorageError::Unsupported { path, reason })
     }
 
     /// Whether the directory holds a member, that is, a fully created WAL.

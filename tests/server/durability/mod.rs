@@ -4,6 +4,7 @@
 mod checkpoint;
 mod disk;
 mod disk_errors;
+mod followed;
 mod forged_wal;
 mod real_disk;
 mod releases;

@@ -143,7 +143,7 @@ impl Member {
 }
 
 /// The contents of all files below a directory.
-fn all_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(super) fn all_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();

@@ -1,5 +1,7 @@
 //! `detcdutl salvage`: recovers data from a damaged data directory that no peer can repair.
 
+mod followed;
+
 use crate::detcdutl::stopped_member::{Access, StoppedMember};
 use anyhow::{Result, bail};
 use detcd_env::RealDisk;
@@ -18,7 +20,8 @@ pub(crate) struct Salvage {
     #[arg(long)]
     write: bool,
     /// Save all readable keys as a backup, including those after a WAL gap or in corrupt data
-    /// files. Does not modify the data directory.
+    /// files. Also converts the data of a cluster that used --follow, with its history. Does not
+    /// modify the data directory.
     #[arg(long, value_name = "FILE", conflicts_with = "write")]
     backup: Option<PathBuf>,
 }
@@ -28,13 +31,18 @@ const MORE: &str = "To save all readable data, rerun with --backup FILE.";
 /// Reports which of a stopped member's entries are intact and which are lost. `--backup` saves all
 /// readable keys, and `--write` truncates the log before the damage.
 pub(crate) async fn salvage(args: &Salvage) -> Result<()> {
-    let access = if args.write { Access::Write } else { Access::Read };
+    let access = match args.backup {
+        Some(_) => Access::Convert,
+        None if args.write => Access::Write,
+        None => Access::Read,
+    };
     let StoppedMember { dir, votes, found } = StoppedMember::open(&args.data_dir, access).await?;
     let found = match args.backup {
         Some(_) => found.with_corrupt_files(&dir, &votes).await?,
         None => found,
     };
-    let log = ReadableLog::read(&dir, &found).await?;
+    let mut log = ReadableLog::read(&dir, &found).await?;
+    let has_followed = followed::remove_steps(found.checkpoint.as_ref(), log.entries_mut())?;
     let loss = found.loss.max(found.earlier_loss);
 
     println!("log      {}", dir.wal_dir().display());
@@ -46,7 +54,12 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<()> {
     if let Some(path) = &args.backup
         && log.entry_count() > 0
     {
-        let backup = found.write_backup(&dir, &log, &RealDisk::blocking(), path).await?;
+        let disk = RealDisk::blocking();
+        let backup = if has_followed {
+            found.write_backup_with_history(&dir, &log, &disk, path).await?
+        } else {
+            found.write_backup(&dir, &log, &disk, path).await?
+        };
         report_readable(&log, loss);
         report_backup(&backup, &log);
         return Ok(());
@@ -226,6 +239,15 @@ fn report_backup(backup: &SalvagedBackup, log: &ReadableLog) {
     }
 
     let SalvagedBackup { keys, revision, .. } = backup;
+    if backup.has_history {
+        println!("saved    {keys} keys at revision {revision}, with their history");
+        println!(
+            "Convert each member, and restore the file whose last entry is the newest \
+             (docs/operations/followed.md)."
+        );
+        return;
+    }
+
     println!("saved    {keys} keys at revision {revision}, without their history");
     println!(
         "Restore the file with --bump-revision and --mark-compacted (docs/operations/backups.md)."

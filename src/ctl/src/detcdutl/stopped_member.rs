@@ -16,6 +16,8 @@ pub(crate) struct StoppedMember {
 #[derive(Clone, Copy)]
 pub(crate) enum Access {
     Read,
+    /// Like `Read`, but also accepts the directory of a cluster that has used `--follow`.
+    Convert,
     Write,
 }
 
@@ -27,12 +29,13 @@ impl StoppedMember {
         }
 
         let dir = match access {
-            Access::Read => {
+            Access::Read | Access::Convert => {
                 warn_of_foreign_log(root).await;
                 DataDir::open_to_read(Arc::new(ReadOnlyDisk::default()), root).await?
             }
             Access::Write => DataDir::open(Arc::new(RealDisk::blocking()), root).await?,
         };
+        let dir = if matches!(access, Access::Convert) { dir.accept_followed() } else { dir };
         let votes = VoteFiles::open(dir.disk().clone(), &dir.vote_dir()).await?;
         match Salvage::read(&dir, &votes).await? {
             Some(found) => Ok(StoppedMember { dir, votes, found }),

@@ -9,8 +9,8 @@ use prost::Message;
 
 /// A reader may skip an unknown section only if its name has this prefix.
 const OPTIONAL_PREFIX: &str = "optional-";
-/// The only section that 0.6.0 stopped reading.
-const RETIRED_SECTION: &str = "migration";
+/// The section in which versions before 0.6.0 stored the state of `--follow`.
+pub const RETIRED_SECTION: &str = "migration";
 
 /// The data is intact, but requires a different version of detcd.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,12 +32,14 @@ pub enum Unsupported {
          that version"
     )]
     Section(String),
-    /// The data contains a section or an operation that was retired in 0.6.0.
+    /// The data contains the section or the operation of `--follow`, which 0.6.0 removed. This is
+    /// reported only if no other reason applies, because the conversion tolerates it.
     #[error(
-        "the data was written by a version of detcd older than 0.6.0: start that version, and \
-         upgrade by backup and restore (docs/operations/upgrades.md)"
+        "the data was written by a version of detcd older than 0.6.0 that used --follow: stop all \
+         members, convert the data with `detcdutl salvage --data-dir DIR --backup FILE`, and \
+         restore that backup (docs/operations/followed.md)"
     )]
-    TooOld,
+    Followed,
 }
 
 /// The only operation that 0.6.0 stopped applying. The decoder skips the other fields.
@@ -58,15 +60,15 @@ pub fn check_sections(sections: &[(String, Bytes)], supported: u32) -> Result<()
         check_feature_version(members.feature_version(), supported)?;
     }
 
+    let mut checked = Ok(());
     for (name, _) in sections {
         if name == RETIRED_SECTION {
-            return Err(Unsupported::TooOld);
-        }
-        if !KNOWN_SECTIONS.contains(&name.as_str()) && !name.starts_with(OPTIONAL_PREFIX) {
+            checked = Err(Unsupported::Followed);
+        } else if !KNOWN_SECTIONS.contains(&name.as_str()) && !name.starts_with(OPTIONAL_PREFIX) {
             return Err(Unsupported::Section(name.clone()));
         }
     }
-    Ok(())
+    checked
 }
 
 /// Checks that a build with feature version `supported` can replay these entries. A new operation
@@ -77,6 +79,7 @@ pub fn check_sections(sections: &[(String, Bytes)], supported: u32) -> Result<()
 /// Fails if an entry raises the feature version above `supported` or is a retired operation.
 /// Malformed entries are left for `StateMachine::begin` to report.
 pub fn check_entries(entries: &[Entry], supported: u32) -> Result<(), Unsupported> {
+    let mut checked = Ok(());
     for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Normal) {
         // Decode exactly as validation and apply do. Otherwise a field that they ignore, in a
         // request from a faulty peer, could prevent every member from restarting.
@@ -85,15 +88,21 @@ pub fn check_entries(entries: &[Entry], supported: u32) -> Result<(), Unsupporte
         if let Some(Op::ClusterVersion(version)) = &request.op {
             check_feature_version(version.feature_version, supported)?;
         }
-        if request.op.is_none() && has_retired_operation(&entry.data) {
-            return Err(Unsupported::TooOld);
+        if request.op.is_none() && retired_operation(entry).is_some() {
+            checked = Err(Unsupported::Followed);
         }
     }
-    Ok(())
+    checked
 }
 
-fn has_retired_operation(data: &Bytes) -> bool {
-    RetiredOperation::decode(data.clone()).is_ok_and(|request| request.encoded.is_some())
+/// Returns the encoded `--follow` step, if that is this entry's only operation.
+pub fn retired_operation(entry: &Entry) -> Option<Bytes> {
+    if entry.kind != EntryKind::Normal {
+        return None;
+    }
+
+    let encoded = RetiredOperation::decode(entry.data.clone()).ok()?.encoded?;
+    request::try_decode(&entry.data).ok()?.op.is_none().then_some(encoded)
 }
 
 fn check_feature_version(needed: u32, supported: u32) -> Result<(), Unsupported> {

@@ -287,6 +287,19 @@ impl Manifest {
         dir: &Path,
         sequence: u64,
     ) -> Result<Manifest, StorageError> {
+        let manifest = Manifest::load_unchecked(disk, dir, sequence).await?;
+        let path = dir.join(file_name(sequence));
+        check_sections(&manifest.sections, FEATURE_VERSION)
+            .map_err(|reason| StorageError::Unsupported { path, reason })?;
+        Ok(manifest)
+    }
+
+    /// Like `load`, but the caller must check that the sections are supported.
+    pub(crate) async fn load_unchecked(
+        disk: &dyn Disk,
+        dir: &Path,
+        sequence: u64,
+    ) -> Result<Manifest, StorageError> {
         let path = dir.join(file_name(sequence));
         let file = disk.open_to_read(&path).await.read_context(&path, 0)?;
         let length = file.len().await.and_then(length_in_memory).read_context(&path, 0)?;
@@ -296,9 +309,6 @@ impl Manifest {
             let detail = format!("file name does not match manifest {}", manifest.sequence);
             return Err(StorageError::corrupt(&path, 0, detail));
         }
-
-        check_sections(&manifest.sections, FEATURE_VERSION)
-            .map_err(|reason| StorageError::Unsupported { path, reason })?;
         Ok(manifest)
     }
 

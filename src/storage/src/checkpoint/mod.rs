@@ -46,6 +46,15 @@ impl Checkpoint {
         sequence: u64,
     ) -> Result<Checkpoint, StorageError> {
         let manifest = Manifest::load(disk, dir, sequence).await?;
+        Checkpoint::open_files(disk, dir, manifest).await
+    }
+
+    /// Like `open`, for a manifest that is already loaded.
+    pub(crate) async fn open_files(
+        disk: &dyn Disk,
+        dir: &Path,
+        manifest: Manifest,
+    ) -> Result<Checkpoint, StorageError> {
         let mut files = Vec::with_capacity(manifest.files.len());
         let mut first_corruption = None;
         for expected in &manifest.files {

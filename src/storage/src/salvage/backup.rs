@@ -18,7 +18,7 @@ use detcd_env::Disk;
 use detcd_proto::etcdserverpb::compare::CompareTarget;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{Compare, TxnRequest};
-use detcd_raft::{Entry, EntryKind};
+use detcd_raft::{Entry, EntryKind, Loss};
 use detcd_state::alarm::Alarms;
 use detcd_state::apply::buckets::{self, put_record_head, put_record_tail, record_key};
 use detcd_state::apply::request::{self, Op};
@@ -41,8 +41,10 @@ const LOST_VALUE: &[u8] = b"\0detcd: this value is lost\0";
 /// A summary of what a salvaged backup contains and what was lost.
 #[derive(Debug, Default)]
 pub struct SalvagedBackup {
-    /// The backup's revision. Earlier history is not included.
+    /// The backup's revision.
     pub revision: i64,
+    /// Whether the backup has all earlier revisions that the member had not compacted.
+    pub has_history: bool,
     /// The number of keys.
     pub keys: u64,
     /// The keys omitted because their latest value was lost.
@@ -88,9 +90,22 @@ pub enum SalvageError {
 /// A record for the `key` bucket, encoded as the concatenation of `head`, `value` and `tail`.
 struct EncodedRecord {
     revision: Revision,
+    tombstone: bool,
     head: Vec<u8>,
     value: Bytes,
     tail: Vec<u8>,
+}
+
+impl EncodedRecord {
+    fn new(record: &RecordRef, value: &Bytes) -> EncodedRecord {
+        let mut head = Vec::new();
+        let mut tail = Vec::new();
+        put_record_head(record, &mut head);
+        put_record_tail(record.lease, &mut tail);
+
+        let RecordRef { revision, tombstone, .. } = *record;
+        EncodedRecord { revision, tombstone, head, value: value.clone(), tail }
+    }
 }
 
 impl Salvage {
@@ -129,6 +144,33 @@ impl Salvage {
         target: &dyn Disk,
         path: &Path,
     ) -> Result<SalvagedBackup, SalvageError> {
+        let (state, backup) = self.replay(dir, log).await?;
+        save(target, path, state, SalvagedBackup { has_history: false, ..backup }).await
+    }
+
+    /// Like `write_backup`, but also saves the history, unless an entry or a record was lost.
+    ///
+    /// # Errors
+    ///
+    /// See `write_backup`.
+    pub async fn write_backup_with_history(
+        &self,
+        dir: &DataDir,
+        log: &ReadableLog,
+        target: &dyn Disk,
+        path: &Path,
+    ) -> Result<SalvagedBackup, SalvageError> {
+        let (state, backup) = self.replay(dir, log).await?;
+        save(target, path, state, backup).await
+    }
+
+    /// Applies `log` to the readable part of the checkpoint. In the returned summary, `has_history`
+    /// says whether the state's history is complete, and the keys are not counted yet.
+    async fn replay(
+        &self,
+        dir: &DataDir,
+        log: &ReadableLog,
+    ) -> Result<(StateMachine, SalvagedBackup), SalvageError> {
         let mut backup = SalvagedBackup::default();
         let mut lacks_values = false;
         let mut state = match &self.checkpoint {
@@ -174,15 +216,35 @@ impl Salvage {
             track_uncertainty(&mut backup.uncertain_keys, entry, &outcome, uncertainty);
         }
 
+        let has_lost_entries = is_behind_hole || self.loss.max(self.earlier_loss) != Loss::None;
+        backup.has_history = !has_lost_entries && !lacks_values && backup.gaps.is_empty();
         backup.revision = state.store.revision();
-        // The backup has no history, so compact all of it. This fails only if that is done already.
-        let _compacted_already = state.store.compact(backup.revision);
-
-        let kept = encode_keys(&state, &mut backup);
-        let written = write(target, path, &state, &kept).await;
-        written.map_err(|error| SalvageError::Write { path: path.to_path_buf(), error })?;
-        Ok(backup)
+        Ok((state, backup))
     }
+}
+
+/// Writes `state` to a new file, with its history if `backup` says so, and completes that summary.
+async fn save(
+    target: &dyn Disk,
+    path: &Path,
+    mut state: StateMachine,
+    mut backup: SalvagedBackup,
+) -> Result<SalvagedBackup, SalvageError> {
+    let mut kept = Vec::new();
+    if backup.has_history {
+        each_key(&state, |_, _| backup.keys += 1);
+        each_record(&state, state.store.compact_revision(), |record, value| {
+            kept.push(EncodedRecord::new(record, value));
+        });
+    } else {
+        // This fails only if all history is compacted already.
+        let _compacted_already = state.store.compact(backup.revision);
+        kept = encode_keys(&state, &mut backup);
+    }
+
+    let written = write(target, path, &state, &kept).await;
+    written.map_err(|error| SalvageError::Write { path: path.to_path_buf(), error })?;
+    Ok(backup)
 }
 
 /// Encodes the last record of each surviving key. Fills in `keys` and `lost_keys` of `backup`.
@@ -199,11 +261,7 @@ fn encode_keys(state: &StateMachine, backup: &mut SalvagedBackup) -> Vec<Encoded
             return;
         }
 
-        let mut head = Vec::new();
-        let mut tail = Vec::new();
-        put_record_head(record, &mut head);
-        put_record_tail(record.lease, &mut tail);
-        kept.push(EncodedRecord { revision: record.revision, head, value: value.clone(), tail });
+        kept.push(EncodedRecord::new(record, value));
     });
 
     backup.keys = kept.len() as u64;
@@ -430,18 +488,24 @@ async fn fill_gaps(
 
 /// Passes each key's latest record and value to `take`, in revision order.
 fn each_key(state: &StateMachine, mut take: impl FnMut(&RecordRef, &Bytes)) {
-    let revision = state.store.revision();
-    let mut export = Export::new(Revision::default(), revision, revision);
+    each_record(state, state.store.revision(), |record, value| {
+        // The empty key is the placeholder record of a restore with `--bump-revision`.
+        if !record.tombstone && !record.key.is_empty() {
+            take(record, value);
+        }
+    });
+}
+
+/// Passes each record that a compaction at `compacted` keeps to `take`, in revision order.
+fn each_record(state: &StateMachine, compacted: i64, mut take: impl FnMut(&RecordRef, &Bytes)) {
+    let mut export = Export::new(Revision::default(), state.store.revision(), compacted);
     while export.position().is_some() {
         export.visit_chunk(&state.store, usize::MAX, |record| {
             let value = match record.value {
                 Value::Resident(value) => value,
                 Value::Cold(location) => unreachable!("a salvaged value is at {location:?}"),
             };
-            // The empty key is the placeholder record of a restore with `--bump-revision`.
-            if !record.tombstone && !record.key.is_empty() {
-                take(&record, value);
-            }
+            take(&record, value);
         });
     }
 }
@@ -477,9 +541,8 @@ fn push_buckets(writer: &mut Writer, state: &StateMachine, kept: &[EncodedRecord
     }
 
     writer.begin(buckets::KEY);
-    for EncodedRecord { revision, head, value, tail } in kept {
-        // `false`: no kept record is a tombstone.
-        let (key, length) = record_key(*revision, false);
+    for EncodedRecord { revision, tombstone, head, value, tail } in kept {
+        let (key, length) = record_key(*revision, *tombstone);
         writer.push(&key[..length], Payload::Parts(&[head, value, tail]));
     }
     writer.end();

@@ -27,9 +27,11 @@ use crate::wal::segment::{self, SegmentName, WalMetadata};
 use crate::wal::{Wal, WalBatch, WalOptions};
 use detcd_env::Disk;
 use detcd_raft::{ConfChange, ConfState, Entry, EntryKind, HardState, Index, Loss, Term};
+use detcd_state::apply::compatibility::check_sections;
+use detcd_state::apply::operations::FEATURE_VERSION;
 use detcd_state::apply::request;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// The maximum number of passes over a directory. One burst of read errors can spoil three.
 const PASSES_MAX: usize = 6;
@@ -93,7 +95,7 @@ impl Salvage {
         let disk = &**dir.disk();
         let wal_dir = dir.wal_dir();
         let names = segment::names(disk, &wal_dir).await?;
-        let found = Checkpoints::read(disk, &dir.checkpoint_dir()).await?;
+        let found = Checkpoints::read(dir).await?;
 
         // All segments and manifests must belong to the same member. If there are none, use the
         // vote files.
@@ -299,10 +301,11 @@ struct Checkpoints {
 
 impl Checkpoints {
     /// Verifies checkpoints, newest first, until one is intact, and records the damage found.
-    async fn read(disk: &dyn Disk, dir: &Path) -> Result<Checkpoints, StorageError> {
+    async fn read(dir: &DataDir) -> Result<Checkpoints, StorageError> {
+        let checkpoint_dir = dir.checkpoint_dir();
         let mut found = Checkpoints::default();
-        for sequence in Manifest::sequences(disk, dir).await? {
-            match verify_checkpoint(disk, dir, sequence).await {
+        for sequence in Manifest::sequences(&**dir.disk(), &checkpoint_dir).await? {
+            match verify_checkpoint(dir, sequence).await {
                 Ok(manifest) => return Ok(Checkpoints { intact: Some(manifest), ..found }),
                 Err(error) if error.is_corruption() => found.damage.push(error.summary()),
                 Err(error) => return Err(error),
@@ -310,24 +313,32 @@ impl Checkpoints {
 
             // Two checkpoints may share the damaged file.
             found.damage.dedup();
-            if let Ok(manifest) = Manifest::load(disk, dir, sequence).await {
+            if let Ok(manifest) = load_manifest(dir, sequence).await {
                 found.corrupt.push(manifest);
             }
-            found.replaced.push(dir.join(manifest::file_name(sequence)));
+            found.replaced.push(checkpoint_dir.join(manifest::file_name(sequence)));
         }
         Ok(found)
     }
 }
 
 /// Verifies every block of a checkpoint, and returns its manifest.
-async fn verify_checkpoint(
-    disk: &dyn Disk,
-    dir: &Path,
-    sequence: u64,
-) -> Result<Manifest, StorageError> {
-    let Checkpoint { manifest, files } = Checkpoint::open(disk, dir, sequence).await?;
+async fn verify_checkpoint(dir: &DataDir, sequence: u64) -> Result<Manifest, StorageError> {
+    let manifest = load_manifest(dir, sequence).await?;
+    let Checkpoint { manifest, files } =
+        Checkpoint::open_files(&**dir.disk(), &dir.checkpoint_dir(), manifest).await?;
     for file in &files {
         verify_file(file).await?;
+    }
+    Ok(manifest)
+}
+
+/// Like `Manifest::load`, but honors `DataDir::accept_followed`.
+async fn load_manifest(dir: &DataDir, sequence: u64) -> Result<Manifest, StorageError> {
+    let checkpoint_dir = dir.checkpoint_dir();
+    let manifest = Manifest::load_unchecked(&**dir.disk(), &checkpoint_dir, sequence).await?;
+    if let Err(reason) = check_sections(&manifest.sections, FEATURE_VERSION) {
+        dir.reject_unless_accepted(checkpoint_dir.join(manifest::file_name(sequence)), reason)?;
     }
     Ok(manifest)
 }

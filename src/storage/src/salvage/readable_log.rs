@@ -64,6 +64,11 @@ impl ReadableLog {
         Ok(log)
     }
 
+    /// The entries after the checkpoint. The caller must not change their terms or indexes.
+    pub fn entries_mut(&mut self) -> &mut [Entry] {
+        &mut self.entries
+    }
+
     /// The term and index of the last entry, or else of the checkpoint.
     pub fn last(&self) -> (Term, Index) {
         self.entries.last().map_or(self.base, |entry| (entry.term, entry.index))
