@@ -12,6 +12,7 @@ use crate::report::page;
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use std::fs;
+use std::time::Duration;
 
 /// Regenerates the pages. Fails if the results lack a server or a part.
 pub(super) fn write(results: &Results) -> Result<()> {
@@ -53,9 +54,11 @@ fn setting(results: &Results) -> String {
 }
 
 fn durations(results: &Results) -> String {
-    let calls = calls::DURATION.as_secs_f64() * results.time_scale;
-    let curve = curve::DURATION.as_secs_f64() * results.time_scale;
-    let kubernetes = kubernetes::DURATION.as_secs_f64() * results.time_scale;
+    // Round to milliseconds, or 24 s times 0.3 would be printed as 7.199999999999999.
+    let scaled = |full: Duration| (full.as_secs_f64() * results.time_scale * 1e3).round() / 1e3;
+    let calls = scaled(calls::DURATION);
+    let curve = scaled(curve::DURATION);
+    let kubernetes = scaled(kubernetes::DURATION);
     format!(
         "A round measures each workload for {calls} s, each offered rate for {curve} s, and \
          the Kubernetes workload for {kubernetes} s.\n"
