@@ -39,7 +39,7 @@ func ownCgroup() (cgroup, error) {
 	}
 
 	// A machine may have both versions. Version 2 is listed last.
-	for _, line := range strings.Split(string(text), "\n") {
+	for line := range strings.SplitSeq(string(text), "\n") {
 		if _, path, found := strings.Cut(line, ":memory:"); found {
 			return cgroup{dir: "/sys/fs/cgroup/memory" + path, isV1: true}, nil
 		}

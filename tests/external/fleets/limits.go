@@ -377,8 +377,8 @@ func (c client) putLongKeysUntilNoSpace(prefix string) int {
 			}
 
 			// A busy machine may cause an election.
-			var etcdError rpctypes.EtcdError
-			if errors.As(err, &etcdError) && etcdError.Code() == codes.Unavailable {
+			etcdError, ok := errors.AsType[rpctypes.EtcdError](err)
+			if ok && etcdError.Code() == codes.Unavailable {
 				t.sleep(100 * time.Millisecond)
 				continue
 			}

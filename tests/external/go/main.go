@@ -44,7 +44,7 @@ func main() {
 }
 
 func kv(ctx context.Context, c *clientv3.Client) error {
-	for i := 0; i < 5; i++ {
+	for i := range 5 {
 		if _, err := c.Put(ctx, fmt.Sprintf("/go/%d", i), fmt.Sprint(i)); err != nil {
 			return err
 		}
@@ -143,12 +143,12 @@ func watches(ctx context.Context, c *clientv3.Client) error {
 		return err
 	}
 	go func() {
-		for i := 0; i < 10; i++ {
+		for i := range 10 {
 			c.Put(ctx, fmt.Sprintf("/services/%d", i), "up")
 		}
 		c.Delete(ctx, "/services/", clientv3.WithPrefix())
 	}()
-	for pass := 0; pass < 2; pass++ {
+	for range 2 {
 		seen := 0
 		from := clientv3.WithRev(before.Header.Revision + 1)
 		inner, cancel := context.WithCancel(ctx)
@@ -176,7 +176,7 @@ func watches(ctx context.Context, c *clientv3.Client) error {
 }
 
 func locks(ctx context.Context, c *clientv3.Client) error {
-	for i := 0; i < 3; i++ {
+	for range 3 {
 		session, err := concurrency.NewSession(c, concurrency.WithTTL(30))
 		if err != nil {
 			return err

@@ -108,24 +108,24 @@ func operations(history file) []porcupine.Operation {
 
 func model() *porcupine.NondeterministicModel {
 	return &porcupine.NondeterministicModel{
-		Init: func() []interface{} { return []interface{}{store{Revision: 1, Keys: []keyValue{}}} },
-		Step: func(state, input, output interface{}) []interface{} {
+		Init: func() []any { return []any{store{Revision: 1, Keys: []keyValue{}}} },
+		Step: func(state, input, output any) []any {
 			before := state.(store)
 			after, answer := before.apply(input.(request))
 			seen := output.(*reply)
 			if seen == nil {
 				if after.Revision == before.Revision {
-					return []interface{}{before}
+					return []any{before}
 				}
-				return []interface{}{before, after}
+				return []any{before, after}
 			}
 			input.(request).overlook(&answer, seen.Answer)
 			told := reply{Revision: after.Revision, Answer: answer}
 			if seen.equals(told) {
-				return []interface{}{after}
+				return []any{after}
 			}
 			return nil
 		},
-		Equal: func(a, b interface{}) bool { return reflect.DeepEqual(a, b) },
+		Equal: func(a, b any) bool { return reflect.DeepEqual(a, b) },
 	}
 }
