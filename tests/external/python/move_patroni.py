@@ -75,7 +75,8 @@ DATA_DIRECTORIES = {"etcd": "/var/lib/etcd/default", "detcd": "/var/lib/detcd/de
 
 MAKE_CERTIFICATES = """
 request="openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256"
-$request -subj /CN=ca -keyout ca.key -out ca.crt
+# Python, and therefore Patroni, rejects a CA without a key usage.
+$request -subj /CN=ca -keyout ca.key -out ca.crt -addext keyUsage=critical,keyCertSign
 $request -subj /CN=etcd -keyout server.key -out server.crt -CA ca.crt -CAkey ca.key \
     -addext basicConstraints=CA:FALSE -addext "subjectAltName=$0"
 chmod a+r server.key
