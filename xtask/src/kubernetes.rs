@@ -36,7 +36,7 @@ fn fetch_kubernetes(sh: &Shell) -> PathBuf {
 fn move_patroni(sh: &Shell) -> Result {
     let postgres = work("postgresql");
     require(cmd!(sh, "micromamba create -q -y -p {postgres} -c conda-forge postgresql"));
-    let python = tools::python(sh, "patroni", &["patroni[etcd3,psycopg2-binary]==4.1.5"]);
+    let python = tools::python(sh, "patroni", &["patroni[etcd3,psycopg2-binary]==4.1.6"]);
 
     let programs = [
         flag("postgres", &postgres.join("bin")),
