@@ -20,16 +20,21 @@ jobs:
     runs-on: ${{ matrix.machine }}
     # The stages compare against Debian's etcd and create namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup component add clippy rustfmt
-      - uses: mamba-org/setup-micromamba@v2
-      - uses: actions/setup-go@v5
+      - uses: mamba-org/setup-micromamba@v3
+      # The builds of actions/setup-python target Ubuntu, not this container's Debian.
+      - name: Install Python
+        run: |
+          micromamba create -q -y -p /opt/python -c conda-forge "python=$(cat .python-version)"
+          ln -s /opt/python/bin/python3 /usr/local/bin/python3
+      - uses: actions/setup-go@v7
         with:
-          go-version: stable
+          go-version: "1.27"
       - run: apt-get update && apt-get install -y iproute2
       - run: cargo xtask ci --no-skips
   # The other stages need Linux.
@@ -38,9 +43,9 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 120
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: cargo test --no-fail-fast
   nightly:
@@ -70,23 +75,46 @@ jobs:
           - { stage: kubernetes, machine: self-hosted }
     runs-on: ${{ matrix.machine }}
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --volume /dev:/dev
     timeout-minutes: 240
     steps:
       # Two stages need the git history to build the previous release.
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2
-      - uses: actions/setup-go@v5
+      - uses: mamba-org/setup-micromamba@v3
+      - name: Install Python
+        run: |
+          micromamba create -q -y -p /opt/python -c conda-forge "python=$(cat .python-version)"
+          ln -s /opt/python/bin/python3 /usr/local/bin/python3
+      - uses: actions/setup-go@v7
         with:
-          go-version: stable
+          go-version: "1.27"
       - run: >-
           apt-get update && apt-get install -y
-          btrfs-progs buildah chromium debootstrap default-jdk-headless e2fsprogs iproute2 kmod maven
-          musl-tools nbdkit nftables npm python3-venv qemu-system-x86 qemu-user strace systemd valgrind xfsprogs
+          btrfs-progs buildah chromium debootstrap e2fsprogs iproute2 kmod maven
+          musl-tools nbdkit nftables qemu-system-x86 qemu-user strace systemd valgrind xfsprogs
+      # Debian's Maven is too old for tests/external/java, so it only fetches a newer one.
+      - if: matrix.stage == 'clients'
+        name: Install Maven
+        env:
+          VERSION: 3.10.3
+        run: |
+          mvn -q -B org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy \
+            -Dartifact="org.apache.maven:apache-maven:$VERSION:tar.gz:bin" -DoutputDirectory=/opt
+          tar -xzf "/opt/apache-maven-$VERSION-bin.tar.gz" -C /opt
+          echo "/opt/apache-maven-$VERSION/bin" >> "$GITHUB_PATH"
+      - if: matrix.stage == 'clients'
+        uses: actions/setup-java@v6
+        with:
+          distribution: temurin
+          java-version: "25"
+      - if: matrix.stage == 'clients'
+        uses: actions/setup-node@v7
+        with:
+          node-version-file: .node-version
       - if: matrix.stage == 'other-machines'
         run: apt-get install -y gcc-aarch64-linux-gnu libc6-dev-arm64-cross
       - run: cargo xtask nightly --no-skips ${{ matrix.stage }}
@@ -99,13 +127,13 @@ jobs:
         machine: [1, 2, 3, 4]
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
     timeout-minutes: 360
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: cargo sim search --minutes 300
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: failures-${{ matrix.machine }}
           path: |

@@ -17,17 +17,17 @@ jobs:
     runs-on: ${{ matrix.machine }}
     timeout-minutes: 120
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       # The version string names the last commit that changed the sources, which needs the history.
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: sudo apt-get update && sudo apt-get install -y buildah musl-tools
-      - uses: azure/setup-helm@v4
+      - uses: azure/setup-helm@v5
       - run: cargo xtask release --image "ghcr.io/${GITHUB_REPOSITORY,,}"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.architecture }}
           path: target/publish
@@ -44,9 +44,9 @@ jobs:
     env:
       GH_TOKEN: ${{ github.token }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: sudo apt-get update && sudo apt-get install -y buildah
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           path: target
       # Both runners produce the chart and a checksum file.
@@ -58,7 +58,7 @@ jobs:
           grep arm64 ../arm64/SHA256SUMS >> SHA256SUMS
           sha256sum --check SHA256SUMS
       - name: Attest the build provenance
-        uses: actions/attest-build-provenance@v3
+        uses: actions/attest-build-provenance@v4
         with:
           subject-path: target/publish/*
       # The files exist only if the tag matches the version in Cargo.toml.
