@@ -51,7 +51,7 @@ pub(crate) fn run(sh: &Shell) -> Result {
     }
 
     let notices = sh.read_file(format!("{name}/licenses/crates.txt"))?;
-    for expected in ["\nrustls ", "(aws-lc/LICENSE)", "(c_src/mimalloc/", "\nmadsim "] {
+    for expected in ["\nrustls ", "(aws-lc/LICENSE)", "(mimalloc/LICENSE)", "\nmadsim "] {
         assert!(notices.contains(expected), "no license text for {expected}");
     }
     let llvm = sh.read_file(format!("{name}/licenses/llvm.txt"))?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 /// An empty table in Markdown. The titles of the columns are separated by ` | `.
 pub(crate) fn markdown_table(titles: &str) -> Table {
     let mut table = Table::new();
-    table.load_preset(presets::ASCII_MARKDOWN).set_header(titles.split(" | "));
+    table.load_style(presets::ASCII_MARKDOWN).set_header(titles.split(" | "));
     table
 }
 

@@ -2,7 +2,7 @@
 //! another does not affect the rest. Renaming a label changes its output for every seed.
 
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 /// A deterministic generator. It maps bits to ranges itself, because `rand` may change its
 /// distributions in any release, which would change the run for every seed.

@@ -4,8 +4,8 @@
 //! values that clients can see, such as lease IDs.
 
 use crate::clock::{Clock, RealClock};
-use rand::rngs::{OsRng, StdRng};
-use rand::{RngCore, SeedableRng, TryRngCore};
+use rand::rngs::{StdRng, SysRng};
+use rand::{Rng, SeedableRng, TryRng};
 use std::sync::Mutex;
 
 /// A source of secret bytes and password hashes. Only the simulator replaces bcrypt.
@@ -31,7 +31,7 @@ pub struct SystemSecrets;
 impl Secrets for SystemSecrets {
     fn fill(&self, bytes: &mut [u8]) {
         let mut seed = [0; 32];
-        OsRng.try_fill_bytes(&mut seed).expect("OS randomness should be available after boot");
+        SysRng.try_fill_bytes(&mut seed).expect("OS randomness should be available after boot");
         expand(seed, RealClock::new().nonce(), bytes);
     }
 }

@@ -3,7 +3,7 @@
 use detcd_env::Clock;
 use detcd_env::locks::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// One seeded generator for all tasks of a member.
 pub(crate) struct SharedRng(Mutex<StdRng>);

@@ -6,7 +6,7 @@ use detcd_proto::etcdserverpb as pb;
 use harness::{Cluster, eventually_async};
 use pb::maintenance_client::MaintenanceClient;
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use std::ops::Range;
 use tonic::Status;
 

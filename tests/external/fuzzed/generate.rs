@@ -6,7 +6,7 @@ use prost::Message;
 use prost::bytes::Bytes;
 use prost_reflect::{DynamicMessage, MethodDescriptor, ReflectMessage};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use sim_fuzzers::requests::sanitize::sanitize;
 use sim_fuzzers::requests::{self as fuzzed, KnownState};
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use detcd_rpc::http::gateway_path;
 use prost_reflect::{DynamicMessage, MethodDescriptor, SerializeOptions};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

@@ -11,7 +11,7 @@ use crate::support::settings;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use harness::metrics;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::ops::Range;
 use std::pin::pin;
 use std::thread;

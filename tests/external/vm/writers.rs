@@ -12,7 +12,7 @@ use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use futures::FutureExt;
 use futures::future::select_all;
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use std::cell::Cell;
 use std::fmt;
 use std::time::Duration;

@@ -14,7 +14,7 @@ use detcd_net::tls::CertificatePolicy;
 use detcd_net::tls::certificate::{self, Certificate};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Random mutations of DER that usually keep the enclosing lengths correct.
 
 use crate::tls::issuer::{CONSTRUCTED, OCTET_STRING, OID, SEQUENCE, SET, UTF8, der};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

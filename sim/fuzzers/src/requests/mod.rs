@@ -14,7 +14,7 @@ use prost_reflect::{
 };
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 

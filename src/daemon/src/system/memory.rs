@@ -4,8 +4,8 @@
 
 use detcd_env::Clock;
 use libmimalloc_sys::{
-    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_set_default, mi_option_t,
-    mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
+    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_purge_delay,
+    mi_option_set_default, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
 };
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::Arc;
@@ -79,12 +79,9 @@ unsafe impl GlobalAlloc for Allocator {
 /// Makes the allocator release freed pages immediately if the memory limit is small. By default it
 /// keeps them for a second, in which a busy member frees enough to exceed the limit.
 pub(crate) fn fit_to_limit(limit_bytes: usize) {
-    /// `mi_option_purge_delay` from `mimalloc.h`, in milliseconds. The bindings do not define it.
-    const PURGE_DELAY: mi_option_t = 15;
-
     if limit_bytes <= SMALL_LIMIT_BYTES {
         // SAFETY: the function takes no pointers, and no other thread modifies mimalloc's options.
-        unsafe { mi_option_set_default(PURGE_DELAY, 0) };
+        unsafe { mi_option_set_default(mi_option_purge_delay, 0) };
     }
 }
 

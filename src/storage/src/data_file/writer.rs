@@ -399,7 +399,7 @@ mod tests {
     use futures::executor::block_on;
     use proptest::prelude::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     fn dir() -> &'static Path {
         Path::new("/runs")

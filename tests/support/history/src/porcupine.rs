@@ -11,7 +11,7 @@ use kv_model::calls::{Request, Response};
 use kv_model::porcupine;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::path::Path;
 use std::{fs, io};
 

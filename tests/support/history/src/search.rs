@@ -110,7 +110,7 @@ mod tests {
     use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     /// A random history of overlapping operations on two keys: each takes effect at a moment
     /// between its call and its return, or its outcome is unknown.
