@@ -39,7 +39,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use memory::Allocator;
+pub use mimalloc::MiMalloc as Allocator;
 
 /// How long to wait for blocking work, mostly fsyncs, after the server has stopped.
 const RUNTIME_STOP: Duration = Duration::from_secs(2);
