@@ -1,6 +1,7 @@
 //! The detcd server.
 
 use detcd_daemon::system;
+use workspace_hack as _;
 
 #[global_allocator]
 static ALLOCATOR: system::Allocator = system::Allocator;

@@ -29,6 +29,7 @@ use clap::{Parser, Subcommand};
 use std::num::NonZeroUsize;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
+use workspace_hack as _;
 
 /// The clients share CPU cores with the servers, so their overhead must be minimal.
 #[global_allocator]

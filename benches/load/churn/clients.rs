@@ -146,7 +146,7 @@ impl Clients {
     pub(super) async fn run_writers(self: Arc<Self>, rate: u64) {
         let begin = Instant::now();
         let writers = Arc::new(Semaphore::new(WRITERS));
-        for number in 0.. {
+        for number in 0..u64::MAX {
             let offset = Duration::from_secs_f64(number as f64 / rate as f64);
             let due = wait_until(begin + offset).await;
             let writer = writers.clone().acquire_owned().await.expect("semaphore is never closed");

@@ -15,3 +15,5 @@ pub mod detcdutl;
 mod help;
 mod local_error;
 mod local_hint;
+
+use workspace_hack as _;

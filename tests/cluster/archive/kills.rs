@@ -61,7 +61,7 @@ fn restores_from_s3_equal_what_a_client_saw_and_boot_on_both_servers() -> Result
 
 fn sample(states: &[State], count: usize) -> Vec<&State> {
     assert!(states.len() >= count, "the client saw only {} revisions", states.len());
-    states.choose_multiple(&mut StdRng::seed_from_u64(1), count).collect()
+    states.sample(&mut StdRng::seed_from_u64(1), count).collect()
 }
 
 /// Runs rounds of faults, and then kills the cluster. Returns the states that the client saw.

@@ -21,7 +21,7 @@ type XmlWriter = Writer<Vec<u8>>;
 impl Report {
     /// The JUnit XML document. An incomplete sweep gets an additional test case with an error.
     pub(crate) fn to_junit(&self) -> String {
-        let mut writer = Writer::new_with_indent(Vec::new(), b' ', 2);
+        let mut writer = Writer::new_with_indent(Vec::new(), ' ', 2);
         write_suite(&mut writer, self).expect("writing to a Vec cannot fail");
         String::from_utf8(writer.into_inner()).expect("all parts are strings") + "\n"
     }

@@ -66,8 +66,7 @@ impl KeyTable {
         let hash = (digest >> u32::BITS) as u32 | 1;
 
         // The search does not wrap around, so it tries fewer slots at the end of the table.
-        for position in first..self.slots.len().min(first + PROBES_MAX.get()) {
-            let slot = self.slots[position];
+        for (position, &slot) in self.slots.iter().enumerate().skip(first).take(PROBES_MAX.get()) {
             if slot == EMPTY {
                 return Search::Vacant(Vacancy { position, hash });
             }

@@ -174,7 +174,7 @@ impl Load {
         let mut client = Client::connect(config).await.expect("client should connect");
 
         let begin = Instant::now();
-        for number in 0.. {
+        for number in 0..u32::MAX {
             let key = bytes::Bytes::from(format!("{}{}", self.prefix, number % 50));
             let value = vec![7; 900].into();
             let put = PutRequest { key: key.clone(), value, ..Default::default() };

@@ -100,6 +100,7 @@ impl Gateway {
     }
 
     /// Responds to a request if its path belongs to the gateway. Otherwise returns the request.
+    #[expect(clippy::result_large_err, reason = "returning the request is not a rare error")]
     pub(crate) async fn respond(
         &self,
         services: &Services,
