@@ -175,7 +175,7 @@ pub(crate) fn java_libraries(sh: &Shell) -> PathBuf {
     require_binaries(&["java", "mvn"]);
 
     let jars = work("jars");
-    let copy = cmd!(sh, "mvn -q -B -f tests/external/java dependency:copy-dependencies");
+    let copy = cmd!(sh, "mvn -q -B -f tests/external/java validate dependency:copy-dependencies");
     require(copy.arg(format!("-DoutputDirectory={}", jars.display())));
     jars
 }

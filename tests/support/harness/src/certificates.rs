@@ -1,7 +1,9 @@
 //! TLS certificates for test members and clients.
 
 use crate::{Cluster, scratch_dir};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose,
+};
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -59,11 +61,14 @@ impl Certificates {
         let mut ca = CertificateParams::default();
         ca.distinguished_name.push(DnType::CommonName, "authority");
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        // Python verifies strictly, and requires this and the authority key identifier.
+        ca.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?;
 
         let hosts: Vec<String> = hosts.iter().map(|host| host.to_string()).collect();
         let mut params = CertificateParams::new(hosts)?;
         params.distinguished_name.push(DnType::CommonName, "root");
+        params.use_authority_key_identifier_extension = true;
         if let Some(time) = time {
             let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
             params.not_after = rcgen::date_time_ymd(1970, 1, 1) + now + time;
