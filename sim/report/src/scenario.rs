@@ -53,7 +53,14 @@ impl Args {
 
 /// Whether `cargo sim-dev` built this program or test.
 pub fn is_dev_build() -> Result<bool> {
-    Ok(env::current_exe()?.ancestors().take(3).any(|dir| dir.ends_with("debug")))
+    Ok(profile_dir()?.is_some_and(|dir| dir.ends_with("debug")))
+}
+
+/// The directory `TARGET/PROFILE` in which Cargo built this program, unless it has been copied.
+/// Cargo does not specify how deep a test is in that directory, but keeps its lock file there.
+fn profile_dir() -> Result<Option<PathBuf>> {
+    let program = env::current_exe()?;
+    Ok(program.ancestors().find(|dir| dir.join(".cargo-build-lock").exists()).map(Path::to_owned))
 }
 
 pub fn source_root() -> PathBuf {
@@ -155,10 +162,9 @@ fn repeat_command(name: &str, seed: u64) -> Result<String> {
     }
     command += &format!(" cargo test -p {}", env::var("CARGO_PKG_NAME")?);
 
-    // A test program is in `PROFILE/deps`.
-    let program = env::current_exe()?;
-    let profile = program.ancestors().nth(2).and_then(Path::file_name).unwrap_or_default();
-    if profile != "debug" {
+    if let Some(profile) = profile_dir()?.as_deref().and_then(Path::file_name)
+        && profile != "debug"
+    {
         command += &format!(" --profile {}", profile.display());
     }
     Ok(format!("{command} -- --exact {name} --include-ignored"))
@@ -169,8 +175,8 @@ fn pages_dir() -> Result<PathBuf> {
     if is_our_package() {
         return Ok(source_root().join(PAGES));
     }
-    let program = env::current_exe()?;
-    Ok(program.ancestors().nth(3).context("the test has no target directory")?.join("timelines"))
+    let profile_dir = profile_dir()?.context("the test has no target directory")?;
+    Ok(profile_dir.with_file_name("timelines"))
 }
 
 fn file_stem(name: &str, seed: u64) -> String {

@@ -21,8 +21,10 @@ pub fn binary(name: &'static str) -> &'static str {
 /// Builds a binary into the target directory of the running test, and returns its path.
 fn build(name: &str) -> String {
     let test = env::current_exe().unwrap();
-    let profile_dir = test.ancestors().nth(2).expect("tests are in TARGET/PROFILE/deps");
-    let target_dir = profile_dir.parent().expect("tests are in TARGET/PROFILE/deps");
+    // Cargo does not specify how deep a test is in TARGET/PROFILE, but keeps its lock file there.
+    let profile_dir = test.ancestors().find(|dir| dir.join(".cargo-build-lock").exists());
+    let profile_dir = profile_dir.expect("tests are below TARGET/PROFILE");
+    let target_dir = profile_dir.parent().expect("tests are below TARGET/PROFILE");
     let profile = match profile_dir.file_name() {
         Some(dir_name) if dir_name != "debug" => dir_name,
         _ => "dev".as_ref(),
