@@ -1,25 +1,23 @@
 //! The stage that runs the libFuzzer targets in `fuzz/`.
 
 use crate::Result;
-use crate::tools::{self, require, work};
+use crate::tools::{self, work};
 use std::thread;
 use xshell::{Shell, cmd};
 
-/// AddressSanitizer finds nothing in safe code, and one codegen unit per crate leaves a core idle.
+/// AddressSanitizer finds nothing in safe code and would need a nightly toolchain. One codegen unit
+/// per crate leaves a core idle.
 const FUZZ_BUILD: [&str; 2] = ["--sanitizer=none", "--codegen-units=16"];
 
 /// Runs each fuzzer for half a minute, two at a time.
 pub(crate) fn run(sh: &Shell) -> Result {
     tools::cargo_install(sh, "cargo-fuzz");
-    if !cmd!(sh, "rustup toolchain list").read().is_ok_and(|list| list.contains("nightly")) {
-        require(cmd!(sh, "rustup toolchain install nightly --profile minimal"));
-    }
-    cmd!(sh, "cargo +nightly fuzz build {FUZZ_BUILD...}").run()?;
+    cmd!(sh, "cargo fuzz build {FUZZ_BUILD...}").run()?;
 
     // Derive the seed from src/ so that failures are reproducible.
     let tree = cmd!(sh, "git rev-parse HEAD:src").read().ok();
     let seed = tree.and_then(|tree| u32::from_str_radix(tree.get(..7)?, 16).ok()).unwrap_or(1);
-    let targets = cmd!(sh, "cargo +nightly fuzz list").read()?;
+    let targets = cmd!(sh, "cargo fuzz list").read()?;
     let targets: Vec<&str> = targets.lines().collect();
     assert!(!targets.is_empty(), "no fuzz targets found");
 
@@ -40,7 +38,7 @@ fn fuzz_one(target: &str, seed: u32) -> Result {
     let sh = Shell::new()?;
     // New inputs go into the first directory, so that the corpus in the tree does not change.
     let new = sh.create_dir(work(target))?;
-    let output = cmd!(sh, "cargo +nightly fuzz run {FUZZ_BUILD...} {target}")
+    let output = cmd!(sh, "cargo fuzz run {FUZZ_BUILD...} {target}")
         .arg(new)
         .args([format!("fuzz/corpus/{target}"), "--".to_string(), format!("-seed={seed}")])
         .args(["-max_total_time=30", "-timeout=120", "-rss_limit_mb=4096"])
