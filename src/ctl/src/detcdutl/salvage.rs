@@ -38,11 +38,13 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<()> {
     };
     let StoppedMember { dir, votes, found } = StoppedMember::open(&args.data_dir, access).await?;
     let found = match args.backup {
+        Some(_) if followed::needs_corrupt_checkpoint(&found) => {
+            found.with_newest_checkpoint(&dir, &votes).await?
+        }
         Some(_) => found.with_corrupt_files(&dir, &votes).await?,
         None => found,
     };
     let mut log = ReadableLog::read(&dir, &found).await?;
-    let has_followed = followed::remove_steps(found.checkpoint.as_ref(), log.entries_mut())?;
     let loss = found.loss.max(found.earlier_loss);
 
     println!("log      {}", dir.wal_dir().display());
@@ -51,6 +53,8 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<()> {
         println!("damage   {damage}");
     }
 
+    // This fails only after the damage is printed, because the damage may be the reason.
+    let has_followed = followed::remove_steps(found.checkpoint.as_ref(), log.entries_mut())?;
     if let Some(path) = &args.backup
         && log.entry_count() > 0
     {
@@ -62,6 +66,9 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<()> {
         };
         report_readable(&log, loss);
         report_backup(&backup, &log);
+        if has_followed {
+            advise_on_conversion(&backup, &log, loss);
+        }
         return Ok(());
     }
 
@@ -241,10 +248,6 @@ fn report_backup(backup: &SalvagedBackup, log: &ReadableLog) {
     let SalvagedBackup { keys, revision, .. } = backup;
     if backup.has_history {
         println!("saved    {keys} keys at revision {revision}, with their history");
-        println!(
-            "Convert each member, and restore the file whose last entry is the newest \
-             (docs/operations/followed.md)."
-        );
         return;
     }
 
@@ -252,4 +255,26 @@ fn report_backup(backup: &SalvagedBackup, log: &ReadableLog) {
     println!(
         "Restore the file with --bump-revision and --mark-compacted (docs/operations/backups.md)."
     );
+}
+
+/// Prints how to choose among the backups of a cluster that has used `--follow`.
+fn advise_on_conversion(backup: &SalvagedBackup, log: &ReadableLog, loss: Loss) {
+    if backup.has_history {
+        println!(
+            "Convert each member. Of the files that include the history, restore the one whose \
+             last entry is the newest (docs/operations/followed.md)."
+        );
+        return;
+    }
+
+    println!(
+        "This cluster used --follow. Convert each member, and restore this file only if no other \
+         includes the history (docs/operations/followed.md)."
+    );
+    if loss != Loss::None || !log.holes().is_empty() {
+        println!(
+            "The lost entries may have returned the clients to etcd (`detcdctl migrate back \
+             --snapshot`). If etcd serves the clients, this file is stale, so migrate from etcd."
+        );
+    }
 }

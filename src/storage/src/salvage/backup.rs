@@ -120,15 +120,44 @@ impl Salvage {
         dir: &DataDir,
         votes: &VoteFiles,
     ) -> Result<Salvage, StorageError> {
-        let Some(newest) = self.corrupt_checkpoints.first().cloned() else { return Ok(self) };
-        let names = segment::names(&**dir.disk(), &dir.wal_dir()).await?;
-        let found = Checkpoints { intact: Some(newest), ..Checkpoints::default() };
-        let other = Salvage::of(dir, votes, self.metadata, &names, found).await?;
+        let Some(other) = self.after_corrupt_checkpoint(dir, votes).await? else { return Ok(self) };
         if other.last_kept_entry() <= self.last_kept_entry() {
             return Ok(self);
         }
+        Ok(self.switch_to(other))
+    }
+
+    /// Like `with_corrupt_files`, but always switches to the newest readable checkpoint, for a
+    /// caller that can't replay the entries before it.
+    ///
+    /// # Errors
+    ///
+    /// See `read`.
+    pub async fn with_newest_checkpoint(
+        self,
+        dir: &DataDir,
+        votes: &VoteFiles,
+    ) -> Result<Salvage, StorageError> {
+        let Some(other) = self.after_corrupt_checkpoint(dir, votes).await? else { return Ok(self) };
+        Ok(self.switch_to(other))
+    }
+
+    /// Scans the log after the newest checkpoint with corrupt data files, if there is one.
+    async fn after_corrupt_checkpoint(
+        &self,
+        dir: &DataDir,
+        votes: &VoteFiles,
+    ) -> Result<Option<Salvage>, StorageError> {
+        let Some(newest) = self.corrupt_checkpoints.first().cloned() else { return Ok(None) };
+        let names = segment::names(&**dir.disk(), &dir.wal_dir()).await?;
+        let found = Checkpoints { intact: Some(newest), ..Checkpoints::default() };
+        Salvage::of(dir, votes, self.metadata, &names, found).await.map(Some)
+    }
+
+    /// Completes the result of `after_corrupt_checkpoint` with the damage and the older checkpoint.
+    fn switch_to(self, other: Salvage) -> Salvage {
         let older = self.corrupt_checkpoints.into_iter().nth(1).or(self.checkpoint);
-        Ok(Salvage { damage: self.damage, older, ..other })
+        Salvage { damage: self.damage, older, ..other }
     }
 
     /// Applies `log` to the readable part of the checkpoint, and writes each key's latest value to

@@ -34,6 +34,18 @@ impl OldMember {
         OldMember { cluster, backup: dir.with_file_name("converted.db"), dir }
     }
 
+    /// The checkpoint files with this extension, in the order of their names.
+    fn checkpoint_files(&self, extension: &str) -> Vec<PathBuf> {
+        let mut paths = Vec::from_iter(all_files(&self.dir.join("member/runs")).into_keys());
+        paths.retain(|path| path.extension().is_some_and(|own| own == extension));
+        assert_eq!(paths.len(), 2, "{paths:?}");
+        paths
+    }
+
+    fn wal_segment(&self) -> PathBuf {
+        self.dir.join("member/wal/0000000000000000-0000000000000001.wal")
+    }
+
     /// Runs the conversion, and checks that it leaves the directory unchanged.
     fn convert(&self) -> Output {
         let before = all_files(&self.dir);
@@ -44,6 +56,18 @@ impl OldMember {
         assert!(all_files(&self.dir) == before, "the directory has changed");
         output
     }
+}
+
+fn flip_byte(path: &Path, offset: usize) {
+    let mut bytes = fs::read(path).unwrap();
+    bytes[offset] ^= 0xff;
+    fs::write(path, bytes).unwrap();
+}
+
+fn assert_names_damage(output: &Output, path: &Path) {
+    let name = path.file_name().unwrap().to_str().unwrap();
+    let mut lines = output.stdout.lines();
+    assert!(lines.any(|line| line.starts_with("damage") && line.contains(name)), "{output}");
 }
 
 /// Restores a backup on three members, and starts them.
@@ -84,6 +108,7 @@ fn finished_migration_keeps_its_history_leases_and_users() {
     let output = old.convert();
 
     assert!(output.stdout.contains("4 keys at revision 13, with their history"), "{output}");
+    assert!(output.stdout.contains("Of the files that include the history"), "{output}");
     let cluster = restore(&old.backup);
     let recorded = fs::read_to_string(testdata("finished.jsonl")).unwrap();
     assert!(recorded.contains("hashkv") && recorded.contains("timetolive"));
@@ -167,6 +192,71 @@ fn member_that_lost_entries_is_salvaged_without_its_history() {
 
     assert!(output.stdout.contains("lost     entries"), "{output}");
     assert!(output.stdout.contains("3 keys at revision 13, without their history"), "{output}");
+    assert!(output.stdout.contains("only if no other includes the history"), "{output}");
+}
+
+#[test]
+fn damaged_data_file_does_not_hide_a_finished_migration() {
+    for (position, is_deleted) in [(0, false), (0, true), (1, false), (1, true)] {
+        let old = OldMember::new("finished");
+        let path = old.checkpoint_files("run").remove(position);
+        if is_deleted {
+            fs::remove_file(&path).unwrap();
+        } else {
+            flip_byte(&path, 100);
+        }
+
+        let output = old.convert();
+
+        assert!(output.status.success() && old.backup.exists(), "{output}");
+        assert_names_damage(&output, &path);
+        assert!(output.stdout.contains("without their history"), "{output}");
+        assert!(!output.stdout.contains("returned the clients"), "{output}");
+    }
+}
+
+#[test]
+fn damaged_data_file_does_not_hide_a_retired_cluster() {
+    let old = OldMember::new("retired");
+    flip_byte(&old.checkpoint_files("run")[0], 100);
+
+    let output = old.convert();
+
+    assert!(output.stderr.contains("phase RETIRED") && !old.backup.exists(), "{output}");
+}
+
+#[test]
+fn corrupt_manifests_are_named_although_the_conversion_fails() {
+    let old = OldMember::new("finished");
+    let manifests = old.checkpoint_files("manifest");
+    for path in &manifests {
+        flip_byte(path, 100);
+    }
+
+    let output = old.convert();
+
+    assert!(!output.status.success() && !old.backup.exists(), "{output}");
+    for path in &manifests {
+        assert_names_damage(&output, path);
+    }
+}
+
+#[test]
+fn lost_entries_cause_a_warning_that_the_cluster_may_be_retired() {
+    for is_deleted in [false, true] {
+        let old = OldMember::new("retired");
+        if is_deleted {
+            fs::remove_file(old.wal_segment()).unwrap();
+        } else {
+            // This byte is in the entry that retires the cluster.
+            flip_byte(&old.wal_segment(), 10_400);
+        }
+
+        let output = old.convert();
+
+        assert!(output.stdout.contains("used --follow"), "{output}");
+        assert!(output.stdout.contains("may have returned the clients to etcd"), "{output}");
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@
 use bytes::Bytes;
 use detcd_raft::Entry;
 use detcd_state::apply::compatibility::{RETIRED_SECTION, retired_operation};
+use detcd_storage::Salvage;
 use detcd_storage::manifest::Manifest;
 use prost::Message;
 
@@ -60,13 +61,21 @@ struct Step {
     command: u32,
 }
 
+/// Whether the conversion must start from a checkpoint with corrupt data files. An ordinary salvage
+/// replays the log instead, which is possible here only after an intact `FINISHED` checkpoint.
+pub(crate) fn needs_corrupt_checkpoint(found: &Salvage) -> bool {
+    let has_followed = migration_section(found.corrupt_checkpoints.first()).is_some();
+    let intact = migration_section(found.checkpoint.as_ref());
+    has_followed && intact.is_none_or(|section| check_finished(section).is_err())
+}
+
 /// Replaces the migration's steps among the `entries` after `checkpoint` with empty entries.
 /// Returns whether the cluster has used `--follow`, and fails unless that migration has finished.
 pub(crate) fn remove_steps(
     checkpoint: Option<&Manifest>,
     entries: &mut [Entry],
 ) -> Result<bool, ConvertError> {
-    let Some(section) = checkpoint.and_then(|manifest| manifest.section(RETIRED_SECTION)) else {
+    let Some(section) = migration_section(checkpoint) else {
         let has_steps = entries.iter().any(|entry| retired_operation(entry).is_some());
         return if has_steps { Err(ConvertError::NoCheckpoint) } else { Ok(false) };
     };
@@ -80,6 +89,10 @@ pub(crate) fn remove_steps(
         entry.data = Bytes::new();
     }
     Ok(true)
+}
+
+fn migration_section(checkpoint: Option<&Manifest>) -> Option<&Bytes> {
+    checkpoint?.section(RETIRED_SECTION)
 }
 
 fn check_finished(section: &Bytes) -> Result<(), ConvertError> {
