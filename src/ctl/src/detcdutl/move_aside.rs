@@ -4,7 +4,8 @@ use crate::detcdutl::read_only_disk::ReadOnlyDisk;
 use detcd_env::{Disk, RealDisk};
 use detcd_storage::manifest::Manifest;
 use detcd_storage::{
-    FIRST_SEGMENT_BYTES, StorageError, VoteFiles, Wal, WalMetadata, WalOptions, wal_location,
+    FIRST_SEGMENT_BYTES, FORCE_FILE, StorageError, VoteFiles, Wal, WalMetadata, WalOptions,
+    wal_location,
 };
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -189,6 +190,7 @@ impl MoveAside {
         let disk = RealDisk::blocking();
         Ok(Wal::exists(&disk, &self.wal_dir()?).await?
             || self.member_dir()?.exists()
+            || self.data_dir.join(FORCE_FILE).exists()
             || detcd_storage::is_move_unfinished(&disk, &self.data_dir).await?)
     }
 
@@ -213,8 +215,26 @@ impl MoveAside {
         if let Err(error) = owned {
             eprintln!("Warning: the new directories are not owned by the member's user: {error}");
         }
-        Ok(())
+
+        let request = move_force_file(root, &moved.data_dir).await;
+        request.map_err(|error| StorageError::io(&root.join(FORCE_FILE), "moving", error))
     }
+}
+
+/// Durably moves a pending `detcdutl force-new-cluster` request from `root` to `target`. Left
+/// behind, it would block a restore, or force a new cluster from a rejoined member's empty log.
+async fn move_force_file(root: &Path, target: &Path) -> io::Result<()> {
+    let disk = RealDisk::blocking();
+    let path = root.join(FORCE_FILE);
+    if !disk.exists(&path).await? {
+        return Ok(());
+    }
+
+    disk.rename(&path, &target.join(FORCE_FILE)).await?;
+    disk.sync_dir(target).await?;
+    disk.sync_dir(root).await?;
+    println!("The pending force-new-cluster request was set aside, and no longer applies here.");
+    Ok(())
 }
 
 /// Whether `member` holds only a log. A member creates other entries there at its first startup.

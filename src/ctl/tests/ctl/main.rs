@@ -20,6 +20,7 @@ mod large_files;
 mod overwrites;
 mod portable;
 mod restore_newest;
+mod set_aside;
 mod timeline;
 mod top;
 
