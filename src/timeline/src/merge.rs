@@ -79,6 +79,7 @@ pub fn merge(observations: &Observations, diagnosis: &Diagnosis) -> Record {
         ids: member_list.ids.clone(),
         events,
         commit_stalls,
+        has_unknown_voters: observations.predates_member_lists(),
         isolations,
         stalled_commits: diagnosis.stalled_commits.iter().map(|one| since(start, one)).collect(),
         failed_writes,

@@ -25,6 +25,9 @@ const OUTAGE_GRACE: Micros = 2 * SECOND;
 const SUMMARY_OFFSET: Micros = SECOND / 2;
 /// Maximum number of faults listed in an outage description.
 const FAULTS_MAX: usize = 3;
+/// Follows the explanation of a quorum loss if the voters are unknown.
+const VOTERS_CAVEAT: &str = "; this outage may be false, because recordings of detcd 0.4 and \
+    earlier have no member list, so learners and removed members count as voters";
 
 /// Sets the outages and the degraded periods of `timeline`, which must be otherwise complete.
 pub(crate) fn add_outages(record: &Record, timeline: &mut Timeline) {
@@ -115,7 +118,7 @@ impl OutageEvidence<'_> {
         };
 
         let is_partial = !minority.is_empty();
-        let (symptom, explanation) = if is_partial {
+        let (symptom, mut explanation) = if is_partial {
             let names = self.names(minority);
             let explanation =
                 format!(", because {names} reached no majority; the others may have had one");
@@ -123,7 +126,18 @@ impl OutageEvidence<'_> {
         } else {
             (format!("writes {verb}"), self.explain(&period, reasons))
         };
+        if self.relies_on_unknown_voters(&period) {
+            explanation += VOTERS_CAVEAT;
+        }
         Outage { from: period.start, to: period.end, symptom, explanation, is_partial }
+    }
+
+    /// Whether a quorum loss in this period was inferred without a member list.
+    fn relies_on_unknown_voters(&self, period: &Period) -> bool {
+        let mut stalls =
+            self.record.commit_stalls.iter().filter(|one| overlap(&one.period, period));
+        self.record.has_unknown_voters
+            && stalls.any(|stall| !matches!(stall.reason, StallReason::Alarm(_)))
     }
 
     /// Describes a period when writes failed on some members even though the cluster could commit.

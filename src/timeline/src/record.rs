@@ -215,6 +215,9 @@ pub struct Record {
     /// Periods when the cluster could not commit. Used only for real clusters, where client
     /// requests are not recorded.
     pub commit_stalls: Vec<CommitStall>,
+    /// Whether the quorum losses in `commit_stalls` count every peer as a voter, because the
+    /// recordings predate member lists.
+    pub has_unknown_voters: bool,
     /// Periods when a member was partitioned from the quorum. Used only for real clusters.
     pub isolations: Vec<Isolation>,
     /// Periods between summaries in which the leader committed nothing although writes were

@@ -74,6 +74,11 @@ impl Observations {
         later.min_by_key(|(time, _)| *time).map_or(self.members(), |(_, members)| members)
     }
 
+    /// Whether there is no member list because detcd 0.4 and earlier record none.
+    pub(crate) fn predates_member_lists(&self) -> bool {
+        self.members().is_empty() && self.incarnations().any(Incarnation::is_before_v0_5)
+    }
+
     /// Whether the recorded lists show that a member was added, promoted or removed.
     pub fn has_membership_change(&self) -> bool {
         let mut distinct = BTreeSet::new();

@@ -115,6 +115,14 @@ fn flight_recording_is_read_without_loss() {
 }
 
 #[test]
+fn quorum_loss_without_a_member_list_has_a_caveat() {
+    for (version, has_caveat) in [("0.1.0", true), ("0.2.0", true), ("0.5.0", false)] {
+        let timeline = timeline(&fixtures().join(version).join("flight.jsonl"));
+        assert_eq!(timeline.contains("this outage may be false"), has_caveat, "{timeline}");
+    }
+}
+
+#[test]
 fn flight_recording_spans_an_upgrade() {
     for version in ["0.4.0", "0.5.0"] {
         let mut cluster = Cluster::prepare(&Release::current().detcd, 1, &[]).unwrap();
