@@ -6,6 +6,9 @@ use detcd_env::Disk;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
+/// The entries that identify a data directory, which lacks `member` after `set-aside move`.
+const DATA_DIR_ENTRIES: [&str; 3] = ["lock", "member", "set-aside"];
+
 /// The result of searching one path.
 #[derive(Default)]
 struct Found {
@@ -31,9 +34,9 @@ pub(super) async fn find(
             found = in_subdirectories(disk, path).await.map_err(with_path)?;
         }
 
-        // The error below already covers the entries that hold no recording.
+        // The error below already covers the subdirectories that hold no recording.
         if found.files.is_empty() {
-            found.skipped.retain(|skipped| matches!(skipped.reason, SkipReason::Unreadable(_)));
+            found.skipped.retain(|skipped| !matches!(skipped.reason, SkipReason::NoRecording));
         }
         for skipped in found.skipped {
             if !paths.iter().any(|given| is_same_path(given, &skipped.path)) {
@@ -61,7 +64,7 @@ async fn in_directory(disk: &dyn Disk, path: &Path) -> io::Result<Option<Found>>
     let mut dir = path.to_path_buf();
     if names.iter().any(|name| name == "flight") {
         // In a data directory, only a name such as `flight.old` suggests a user's copy.
-        let is_data_dir = names.iter().any(|name| name == "member");
+        let is_data_dir = names.iter().any(|name| DATA_DIR_ENTRIES.contains(&name.as_str()));
         for name in names.iter().filter(|name| *name != "flight") {
             if !is_data_dir || name.contains("flight") || name.contains(".jsonl") {
                 found.leave_out(dir.join(name), SkipReason::NotSelected);
@@ -85,6 +88,7 @@ async fn in_directory(disk: &dyn Disk, path: &Path) -> io::Result<Option<Found>>
 /// Searches the subdirectories of `dir`, such as the data directories that `local-cluster` creates.
 async fn in_subdirectories(disk: &dyn Disk, dir: &Path) -> io::Result<Found> {
     let mut all = Found::default();
+    let mut logs = Vec::new();
     for name in disk.list(dir).await? {
         let path = dir.join(&name);
         match in_directory(disk, &path).await {
@@ -95,10 +99,18 @@ async fn in_subdirectories(disk: &dyn Disk, dir: &Path) -> io::Result<Found> {
                 all.files.extend(found.files);
                 all.skipped.extend(found.skipped);
             }
-            // The members' logs are often kept next to their data directories.
-            Ok(None) if name.ends_with(".log") => {}
+            Ok(None) if name == "lock" => {}
+            Ok(None) if name.ends_with(".log") => logs.push(path),
             Ok(None) => all.leave_out(path, SkipReason::NotSelected),
             Err(error) => all.leave_out(path, SkipReason::Unreadable(error)),
+        }
+    }
+
+    // The members' logs are often kept next to their data directories, so such a file is worth a
+    // warning only if there is no recording.
+    if all.files.is_empty() {
+        for path in logs {
+            all.leave_out(path, SkipReason::NotSelected);
         }
     }
     Ok(all)

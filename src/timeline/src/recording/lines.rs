@@ -86,6 +86,13 @@ impl Recording {
         self.writer.name == other.writer.name && !ids_differ
     }
 
+    /// Whether `later` is from this member after a restart, possibly with another `--name`. Two
+    /// processes that run concurrently with the same ID are not the same member.
+    pub(super) fn is_restarted_as(&self, later: &Recording) -> bool {
+        let Some(last) = self.lines().next_back() else { return false };
+        self.id != 0 && self.id == later.id && later.lines().all(|line| line.at > last.at)
+    }
+
     /// Builds a recording from one file's lines. Returns `None` if the header is missing.
     pub(super) fn of_segment(lines: Vec<Line>) -> Option<Recording> {
         let Line { kind: LineKind::Segment(writer), wall_us, mono_us } = lines.first()? else {

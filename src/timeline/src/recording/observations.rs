@@ -181,16 +181,14 @@ impl Observations {
     }
 
     pub(crate) fn add(&mut self, recording: Recording) {
-        if let Some(known) =
-            self.recordings.iter_mut().rfind(|known| known.has_same_writer(&recording))
-        {
-            known.append(recording);
-            return;
+        let all = &mut self.recordings;
+        let same_name = all.iter().rposition(|known| known.has_same_writer(&recording));
+        let renamed = || all.iter().rposition(|known| known.is_restarted_as(&recording));
+        match same_name.or_else(renamed) {
+            Some(position) => all[position].append(recording),
+            None => all.push(recording),
         }
-
-        let name = &recording.writer.name;
-        let position = self.recordings.partition_point(|known| known.writer.name <= *name);
-        self.recordings.insert(position, recording);
+        all.sort_by(|one, other| one.writer.name.cmp(&other.writer.name));
     }
 
     fn incarnations(&self) -> impl Iterator<Item = &Incarnation> {

@@ -21,7 +21,7 @@ pub enum SkipReason {
     /// The file is empty, or its header is torn or damaged.
     #[error("skipped, because its first line is not a complete and valid \"segment\" header")]
     Torn,
-    /// The entry is next to recordings, but its name or location is not that of a recording.
+    /// The entry's name or location is not that of a recording.
     #[error("skipped; if it holds a recording, pass it as a separate argument")]
     NotSelected,
     /// The subdirectory holds no recording, although its siblings do.

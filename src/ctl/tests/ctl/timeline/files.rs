@@ -174,6 +174,38 @@ fn logs_data_files_and_other_arguments_cause_no_warning() {
 }
 
 #[test]
+fn data_directory_without_a_member_causes_no_warning() {
+    let dir = Recordings::with_files(&["flight/1.jsonl", "set-aside/member-1/member/wal/1"]);
+    dir.write("lock", "");
+
+    let output = dir.timeline(&["."]);
+    assert!(output.status.success() && output.stderr.is_empty(), "{output}");
+}
+
+#[test]
+fn renamed_recording_is_reported_if_there_is_no_other() {
+    for name in ["outage.log", "outage.txt"] {
+        let output = Recordings::with_files(&[name]).timeline(&["."]);
+
+        assert_fails(&output, "contains no flight recording");
+        assert_fails(&output, &format!("./{name}: skipped; if it holds a recording"));
+    }
+}
+
+#[test]
+fn member_restarted_with_another_name_counts_once() {
+    let dir = Recordings::new();
+    assert!(dir.timeline(&["."]).stdout.contains("recordings of m1, m2\n"));
+
+    let later = recording("m2").replace(":170000000", ":170000001");
+    dir.write("m2.jsonl", later.replace("\"started_us\":1", "\"started_us\":2"));
+
+    let output = dir.timeline(&["."]);
+    assert!(output.stdout.contains("recordings of m2\n"), "{output}");
+    assert!(!output.stdout.contains("STILL OPEN"), "{output}");
+}
+
+#[test]
 fn oversized_recording_is_rejected_without_being_read() {
     let dir = Recordings::new();
     File::options().write(true).open(dir.0.join("m1.jsonl")).unwrap().set_len(3 << 30).unwrap();
