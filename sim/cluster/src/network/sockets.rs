@@ -219,6 +219,19 @@ pub(crate) fn reset(server: IpAddr) {
     }
 }
 
+/// Resets the connections to peer ports that their dialers have closed with bytes still on the way,
+/// as TCP keepalive does if the link stays down.
+pub(crate) fn reset_abandoned_peer_connections() {
+    let all = with_sockets(|sockets| sockets.connections.clone());
+    for connection in all.iter().filter_map(|(_, connection)| connection.upgrade()) {
+        let mut connection = lock(&connection);
+        let pipe = &connection.pipes[TO_SERVER];
+        if connection.is_to_peer_port && pipe.is_shut_down && pipe.unread > 0 {
+            connection.reset();
+        }
+    }
+}
+
 /// Makes accepting fail on all ports of this address.
 pub fn fail_accepts(server: IpAddr) -> Undo {
     with_sockets(|sockets| sockets.failing_accepts.push(server));

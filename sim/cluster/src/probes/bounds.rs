@@ -2,6 +2,7 @@
 
 use super::backlog::Backlog;
 use crate::members::cluster::Cluster;
+use crate::network::sockets;
 use detcd_server::Load;
 use sim_check::causes::Timing;
 use sim_check::guarantee::Guarantee;
@@ -27,6 +28,8 @@ const TCP_TASKS_PER_PEER: usize = 8;
 const EVENTS_IDLE: usize = 16;
 /// How long a message may take after its link was healed, or a client may wait for a lock.
 const DELAYED: Duration = Duration::from_secs(12);
+/// How long a member may take to release a connection that has ended.
+const CLOSING: Duration = Duration::from_secs(1);
 
 /// Samples the members until the run is over.
 pub async fn watch(cluster: Cluster) {
@@ -54,50 +57,60 @@ pub async fn watch(cluster: Cluster) {
 /// Waits until each healed member has been seen idle, and reports a violation if one stays
 /// busy. Call it after all clients have ended.
 pub async fn settle(cluster: &Cluster, healed: &[usize]) {
-    stop_lost_starting_members(cluster, healed);
+    let timeout = request_timeout(cluster.plan()) + DELAYED;
+    let mut busy = wait_until_idle(cluster, healed.to_vec(), timeout).await;
 
-    let plan = cluster.plan();
+    if !busy.is_empty() && cluster.plan().mode == Mode::Liveness {
+        end_connections_of_lost_members(cluster, healed);
+        let members = busy.iter().map(|sample| sample.member).collect();
+        busy = wait_until_idle(cluster, members, CLOSING).await;
+    }
+    cluster.event_log().check(limits(cluster).check_idle(&busy));
+}
+
+/// Waits until each member has been seen idle. Returns the last samples of those that were not,
+/// unless the run has already failed.
+async fn wait_until_idle(
+    cluster: &Cluster,
+    mut members: Vec<usize>,
+    timeout: Duration,
+) -> Vec<Sample> {
     let limits = limits(cluster);
-    let timeout = request_timeout(plan) + DELAYED;
     let event_log = cluster.event_log();
     let until =
         event_log.now() + u64::try_from(timeout.as_nanos()).expect("duration should fit in u64");
 
-    let mut busy = healed.to_vec();
     loop {
         cluster.prune();
-        let samples: Vec<Sample> =
-            busy.iter().filter_map(|member| sample(cluster, *member)).collect();
-        busy = samples
-            .iter()
-            .filter(|sample| limits.above_idle(sample).is_some())
-            .map(|sample| sample.member)
-            .collect();
+        let mut busy: Vec<Sample> =
+            members.iter().filter_map(|member| sample(cluster, *member)).collect();
+        busy.retain(|sample| limits.above_idle(sample).is_some());
 
         event_log.mark_exercised(Guarantee::BoundedQueues);
-        if busy.is_empty() || event_log.has_violation() {
-            return;
+        if event_log.has_violation() {
+            return Vec::new();
         }
-        if event_log.now() > until {
-            event_log.check(limits.check_idle(&samples));
-            return;
+        if busy.is_empty() || event_log.now() > until {
+            return busy;
         }
+        members = busy.iter().map(|sample| sample.member).collect();
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Stops the members that liveness mode has cut off during their startup. They would ask their
-/// peers for the member list forever, over connections that count as those of a client.
-fn stop_lost_starting_members(cluster: &Cluster, healed: &[usize]) {
-    if cluster.plan().mode != Mode::Liveness {
-        return;
-    }
+/// Ends two kinds of connections from the members that liveness mode has cut off. A server counts
+/// them as those of clients until a Raft message arrives, and is right to keep them open:
+///
+/// - A member that can't finish its startup asks its peers for the member list forever.
+/// - If the last bytes of a connection never arrive, only TCP keepalive ends it, minutes later.
+fn end_connections_of_lost_members(cluster: &Cluster, healed: &[usize]) {
     for member in cluster.current() {
         let is_starting = cluster.server(member).is_none() && !cluster.is_held_down(member);
         if is_starting && !healed.contains(&member) {
             cluster.kill_and_hold(member, /* power_cut */ false);
         }
     }
+    sockets::reset_abandoned_peer_connections();
 }
 
 /// Records a coverage point for each queue that is full. This shows which limits the plans test.
