@@ -108,10 +108,13 @@ pub(super) async fn compare_cold_value(mut caller: Caller, condition: Degradatio
     caller.pause(write_ms..=write_ms).await;
 
     // The first value may share a block with other keys, but the second one starts a new block.
-    for filler in [b'1', b'2'] {
+    // One transaction writes both, so that no other write or checkpoint can come between them.
+    let puts = [("before-cold", b'1'), ("cold", b'2')].map(|(key, filler)| {
         let value = vec![filler; COLD_VALUE_BYTES as usize];
-        drop(caller.call(member, requests::put("cold", value.into())).await);
-    }
+        RequestOp { request: as_op(&requests::put(key, value.into())) }
+    });
+    let txn = TxnRequest { success: puts.to_vec(), ..Default::default() };
+    drop(caller.call(member, Request::Txn(txn)).await);
 
     let compare = Compare {
         key: "cold".into(),
