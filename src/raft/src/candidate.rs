@@ -41,6 +41,10 @@ impl Candidate {
     }
 
     pub(crate) fn tick(&self, state: &mut State) -> Transition {
+        if !state.is_vote_durable() {
+            state.election_timer.tick_during_own_vote();
+            return Transition::Stay;
+        }
         tick_campaign(state, |state| self.request_votes(state))
     }
 

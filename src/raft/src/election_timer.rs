@@ -12,7 +12,8 @@
 //! 3. A candidate that has timed out and returned to the pre-vote phase still counts late votes.
 //! 4. With five members, the quorum of rule 2 may include a losing candidate while the deciding
 //!    vote is still being fsynced. A voter therefore extends its wait by the duration of its own
-//!    fsync.
+//!    fsync. A candidate likewise ignores pre-vote requests for as long again as its fsync took,
+//!    up to an election timeout, even once it has lost.
 
 use crate::config::Config;
 use crate::random::SplitMix;
@@ -108,6 +109,12 @@ impl ElectionTimer {
     /// is being fsynced, and `max` keeps that from shortening an extended wait.
     pub(crate) fn await_winner(&mut self) {
         self.winner_wait = self.winner_wait.max(self.election_ticks / 2);
+    }
+
+    /// Takes the place of `tick` while a candidate's own vote is being fsynced (rules 1 and 4). The
+    /// wait stays too short to pause the timer afterwards, so that lost requests are still resent.
+    pub(crate) fn tick_during_own_vote(&mut self) {
+        self.winner_wait = self.election_ticks.min(self.winner_wait + 1);
     }
 
     pub(crate) fn stop_awaiting_winner(&mut self) {

@@ -57,6 +57,7 @@ impl Role {
                 self.replace(state, Role::Candidate(candidate));
             }
             Transition::ToLeader => {
+                state.election_timer.stop_awaiting_winner();
                 let leader = Leader::start(state);
                 self.replace(state, Role::Leader(Box::new(leader)));
             }
@@ -85,13 +86,18 @@ impl Role {
     ) {
         assert!(leader != Some(state.id()), "{} follows itself in term {term}", state.id());
 
+        // A candidate that has lost keeps waiting, because its rival may still win this term.
+        let has_lost = matches!(self, Role::Candidate(_)) && term == state.term();
+        if !has_lost || leader.is_some() {
+            state.election_timer.stop_awaiting_winner();
+        }
+
         let was_leader = matches!(self, Role::Leader(_));
         self.replace(state, Role::Follower(Follower::new(leader)));
         state.advance_term(term);
 
         // A new term alone does not reset the timer. Otherwise, a candidate that cannot win could
         // keep the others from campaigning by repeatedly incrementing the term.
-        state.election_timer.stop_awaiting_winner();
         if leader.is_some() || was_leader {
             state.election_timer.reset(&mut state.rng);
         }
