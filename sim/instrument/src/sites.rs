@@ -159,8 +159,8 @@ impl<'ast> Visit<'ast> for Sites<'_> {
     fn visit_type(&mut self, _: &'ast syn::Type) {}
 
     fn visit_arm(&mut self, arm: &'ast syn::Arm) {
-        if let Some((_, guard)) = &arm.guard {
-            self.condition(guard);
+        if let syn::Pat::Guard(pattern) = &arm.pat {
+            self.condition(&pattern.guard);
         }
         self.visit_expr(&arm.body);
     }
