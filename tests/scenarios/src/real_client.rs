@@ -81,7 +81,7 @@ async fn write_during_faults(cluster: &Cluster, victim: &Client) {
     let writer = machine(cluster, "writer").with_timeout(secs(1));
     let mut rng = cluster.rng();
     let writes = cluster.spawn(async move {
-        for number in 0.. {
+        for number in 0..u32::MAX {
             let key = format!("data/{}", rng.between(0, 5));
             let txn = match rng.between(0, 3) {
                 0 => Txn::new().then_delete(key),
