@@ -14,7 +14,7 @@ metadata:
 spec:
   containers:
     - name: etcd
-      image: REGISTRY/detcd:1.0.0-rc.2
+      image: REGISTRY/detcd:1.0.0
       command:
         - etcd
         - --advertise-client-urls=https://IP:2379
