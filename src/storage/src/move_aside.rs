@@ -12,6 +12,7 @@
 //! It has a marker file until the move is complete, so that a repeated move does not split the
 //! member's files between two directories.
 
+use crate::data_dir::FORCE_FILE;
 use crate::directory::{make_durable, remove_unneeded};
 use crate::error::{IoContext, StorageError};
 use crate::reserve;
@@ -21,9 +22,10 @@ use std::path::{Path, PathBuf};
 
 /// An empty file in the new data directory of an unfinished move.
 const MARKER: &str = "moving";
-/// The entries of a data directory that are moved. If etcd's old files were left behind without
-/// `member`, they would be mistaken for an interrupted import.
-const MEMBER_NAMES: [&str; 2] = ["member.etcd", "member"];
+/// The entries of a data directory that are moved. If left behind without `member`, a pending
+/// force-new-cluster request would block a restore or apply to the next member, and etcd's old
+/// files would be mistaken for an interrupted import.
+const MEMBER_NAMES: [&str; 3] = [FORCE_FILE, "member.etcd", "member"];
 
 /// The new location of a member's files.
 pub struct MovedAside {
@@ -241,6 +243,18 @@ mod tests {
             let wal_dir = block_on(location::find(disk, member)).unwrap();
             assert_eq!(wal_dir, Path::new("/wal/set-aside/member-1"));
         });
+    }
+
+    #[test]
+    fn pending_force_new_cluster_request_moves_with_the_data() {
+        let disk = MemDisk::new();
+        write_member(&disk, b"old");
+        disk.set_contents(Path::new("/data/force-new-cluster"), Vec::new());
+
+        let moved = move_member(&disk).unwrap();
+
+        assert_eq!(disk.contents(Path::new("/data/force-new-cluster")), None);
+        assert!(disk.contents(&moved.data_dir.join("force-new-cluster")).is_some());
     }
 
     #[test]

@@ -206,6 +206,11 @@ impl MoveAside {
         if let Some(dir) = &moved.wal_dir {
             println!("The WAL is now in {}.", dir.display());
         }
+        if moved.data_dir.join(FORCE_FILE).exists() {
+            println!(
+                "The pending force-new-cluster request was set aside, and no longer applies here."
+            );
+        }
 
         let mut owned = restore_owner(root, &moved.data_dir);
         if let Some(dir) = &moved.wal_dir {
@@ -215,26 +220,8 @@ impl MoveAside {
         if let Err(error) = owned {
             eprintln!("Warning: the new directories are not owned by the member's user: {error}");
         }
-
-        let request = move_force_file(root, &moved.data_dir).await;
-        request.map_err(|error| StorageError::io(&root.join(FORCE_FILE), "moving", error))
+        Ok(())
     }
-}
-
-/// Durably moves a pending `detcdutl force-new-cluster` request from `root` to `target`. Left
-/// behind, it would block a restore, or force a new cluster from a rejoined member's empty log.
-async fn move_force_file(root: &Path, target: &Path) -> io::Result<()> {
-    let disk = RealDisk::blocking();
-    let path = root.join(FORCE_FILE);
-    if !disk.exists(&path).await? {
-        return Ok(());
-    }
-
-    disk.rename(&path, &target.join(FORCE_FILE)).await?;
-    disk.sync_dir(target).await?;
-    disk.sync_dir(root).await?;
-    println!("The pending force-new-cluster request was set aside, and no longer applies here.");
-    Ok(())
 }
 
 /// Whether `member` holds only a log. A member creates other entries there at its first startup.
