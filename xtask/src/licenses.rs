@@ -113,6 +113,7 @@ fn substitute_license(vendor: &Path, name: &str, version: &str) -> Result<PathBu
     match name {
         // Our own license file is the unmodified Apache License 2.0.
         "madsim" | "madsim-tokio" | "madsim-tonic" => Ok(PathBuf::from("LICENSE")),
+        "mimalloc" => Ok(vendor.join(format!("libmimalloc-sys-{version}/mimalloc/LICENSE"))),
         "tonic-prost" => Ok(vendor.join(format!("tonic-{version}/LICENSE"))),
         _ => Err(format!("{name} has no license file: add it to `substitute_license`").into()),
     }
