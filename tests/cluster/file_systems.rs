@@ -595,6 +595,7 @@ async fn one_failed_wal_read_at_startup_is_not_blamed_on_the_checkpoints() {
 
     cluster.wait_ready(0, LONG_TIMEOUT).unwrap();
     let log = cluster.log(0).unwrap();
-    assert!(log.contains("no required entries were lost"), "{log}");
+    assert!(log.contains("a read error may be temporary"), "{log}");
+    assert!(!cluster.members[0].dir.join("set-aside").exists(), "{log}");
     assert_eq!(keys_with_prefix(&url, "key").await.len(), 1);
 }
