@@ -49,16 +49,8 @@ pub(super) fn faults(evidence: &Evidence, others: &[Cause]) -> NetworkFaults {
     for failure in &mut link_failures {
         rejection::explain_link_failure(evidence, failure);
 
-        // Packet loss can explain a short silence. It can explain a longer one if round trips are
-        // also slow, if there is no other link that would show them, or if other links meanwhile
-        // fall silent in turn.
-        let period = failure.from..failure.to;
-        let is_amid_delays = delays.iter().any(|delay| overlap(&(delay.from..delay.to), &period));
-        let is_only_link = links.iter().filter(|link| link.alive.overlaps(&period)).count() == 1;
-        let meanwhile =
-            all_failures.iter().filter(|other| overlap(&(other.from..other.to), &period));
-        let may_be_lossy = is_amid_delays || is_only_link || are_staggered(meanwhile);
-        let certain_us = if may_be_lossy { LOSS_GAP_US } else { PARTITION_MIN_US };
+        let is_doubtful = may_be_lossy(failure, &all_failures, &delays, &links, evidence);
+        let certain_us = if is_doubtful { LOSS_GAP_US } else { PARTITION_MIN_US };
         if failure.kind == CauseKind::Partition && failure.to - failure.from < certain_us {
             failure.kind = CauseKind::Silence;
         }
@@ -70,6 +62,35 @@ pub(super) fn faults(evidence: &Evidence, others: &[Cause]) -> NetworkFaults {
     }
     faults.causes.extend(delays);
     faults
+}
+
+/// Whether packet loss can explain a link's `failure`, although it is more than a short silence.
+fn may_be_lossy(
+    failure: &Cause,
+    all_failures: &[Cause],
+    delays: &[Cause],
+    links: &[Link],
+    evidence: &Evidence,
+) -> bool {
+    let period = failure.from..failure.to;
+    let is_concurrent = |other: &&Cause| overlap(&(other.from..other.to), &period);
+    let meanwhile = all_failures.iter().filter(is_concurrent);
+    let is_amid_delays = delays.iter().any(|delay| is_concurrent(&delay));
+    if is_amid_delays || are_staggered(meanwhile.clone()) {
+        return true;
+    }
+
+    // Only a link that works can show the slow round trips that reveal packet loss.
+    let is_only_link = links.iter().filter(|link| link.alive.overlaps(&period)).count() == 1;
+    let has_working_link = links
+        .iter()
+        .any(|link| link.working().intersection(&Periods::one(&period)).total_us() >= SECOND);
+
+    // The links of one partition recover together.
+    let last_end = meanwhile.map(|other| other.to).max().unwrap_or(failure.to);
+    let recovers_early = last_end > failure.to + SAME_FAULT_US
+        || (last_end >= evidence.end && failure.to < evidence.end);
+    is_only_link || (recovers_early && !has_working_link)
 }
 
 /// Whether one link fails after another has recovered, as with packet loss. In a partition, all
@@ -202,6 +223,11 @@ impl<'a> Link<'a> {
         Link { evidence, ends, alive, silent: Periods::of(silent) }
     }
 
+    /// Returns the periods when both ends were running and received each other's messages.
+    fn working(&self) -> Periods {
+        self.alive.without(&self.silent)
+    }
+
     fn link_failures(&self) -> Vec<Cause> {
         let election_us = self.evidence.election_us;
         // A silence of this length cannot be explained by a reconnect, or by a process pause that
@@ -252,7 +278,7 @@ impl<'a> Link<'a> {
     /// Returns the slow round trips that no other fault explains. Each is assumed to end at the
     /// time of the one-second summary that reports it.
     fn slow_round_trips(&self) -> Vec<Period> {
-        let working = self.alive.without(&self.silent);
+        let working = self.working();
         let mut slow = Vec::new();
         for (observer, peer) in [self.ends, (self.ends.1, self.ends.0)] {
             let Some(recording) = self.evidence.members[observer].recording else { continue };

@@ -467,6 +467,25 @@ fn silence_on_the_only_remaining_link_may_be_packet_loss() {
 }
 
 #[test]
+fn link_that_recovers_while_all_others_stay_silent_may_have_lost_packets() {
+    let causes_until = |end| {
+        let m0 = Process::new(0, 0..=40).has_silent_peer(1, 10..=end).has_silent_peer(2, 10..=16);
+        let m1 = Process::new(1, 0..=40).has_silent_peer(2, 10..=end);
+        causes(&observe([m0, m1, Process::new(2, 0..=40)]))
+    };
+
+    for end in [22, 40] {
+        let causes = causes_until(end);
+        let is_doubtful = |cause: &String| cause.starts_with("messages are lost between m0 and m2");
+        assert!(causes.iter().any(is_doubtful), "{causes:?}");
+    }
+
+    let together = causes_until(16);
+    assert_eq!(together.len(), 1, "{together:?}");
+    assert!(together[0].starts_with("the network is partitioned"), "{together:?}");
+}
+
+#[test]
 fn rejected_certificate_is_not_a_partition() {
     let others = || [0, 1].map(|member| Process::new(member, 0..=20).rejects(2, 10..=20));
     let mut observations = observe(others());
