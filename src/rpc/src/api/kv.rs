@@ -109,6 +109,9 @@ async fn open_chunks(
 
 /// A range being streamed in chunks at a fixed revision. Together, the chunks are equivalent to a
 /// Range response.
+///
+/// As in etcd, a chunk is empty only if it is the whole stream. Kubernetes fails a list at an empty
+/// chunk, and takes `count` and `more` from the chunk with the last key.
 struct Chunks {
     service: Arc<KvService>,
     caller: Caller,
@@ -152,6 +155,10 @@ impl Chunks {
             match chunk.await {
                 Ok(Some(chunk)) => {
                     self.keys_max = (self.keys_max * 2).min(CHUNK_KEYS_MAX.get());
+                    // A step that only counts keys or skips deleted ones finds nothing to send.
+                    if chunk.is_empty() {
+                        continue;
+                    }
                     self.caller.permit.set(Charge::Buffered, ResponseSize::of(&chunk).bytes);
                     if let Some(kvs) = self.waiting.replace(chunk) {
                         let chunk = RangeResponse { kvs, ..Default::default() };

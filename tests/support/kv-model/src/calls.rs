@@ -223,6 +223,9 @@ pub fn as_op(request: &Request) -> Option<Op> {
 }
 
 /// Calls RangeStream, and joins its chunks. `count` and `more` are those of the last chunk.
+///
+/// # Panics
+/// Panics if one of several chunks is empty, which etcd never sends and Kubernetes rejects.
 async fn join_range(
     channel: Channel,
     request: tonic::Request<RangeRequest>,
@@ -231,6 +234,10 @@ async fn join_range(
     let mut whole = RangeResponse::default();
     while let Some(chunk) = chunks.message().await? {
         let mut part = chunk.range_response.unwrap_or_default();
+        // Only the last chunk has a header.
+        let is_whole_stream = part.header.is_some() && whole.kvs.is_empty();
+        assert!(is_whole_stream || !part.kvs.is_empty(), "RangeStream sent an empty chunk");
+
         whole.kvs.append(&mut part.kvs);
         whole = RangeResponse { kvs: whole.kvs, header: part.header.or(whole.header), ..part };
     }
