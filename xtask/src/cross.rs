@@ -39,9 +39,10 @@ fn compare_traces_on_arm64(sh: &Shell) -> Result {
 /// Type-checks everything that `cargo test` builds without `--cfg madsim`. Nothing is linked or
 /// run.
 fn check_for_macos(sh: &Shell) -> Result {
-    // Stub out the C toolchain: AWS-LC and mimalloc would need Apple's SDK, and `cargo check` does
-    // not use their object files.
+    // Stub out the C and C++ toolchain: AWS-LC and mimalloc would need Apple's SDK, and
+    // `cargo check` does not use their object files.
     sh.set_var("CC_aarch64_apple_darwin", "true");
+    sh.set_var("CXX_aarch64_apple_darwin", "true");
     sh.set_var("AR_aarch64_apple_darwin", "true");
 
     Ok(cmd!(sh, "cargo check --locked --target {MACOS} --all-targets").run()?)
