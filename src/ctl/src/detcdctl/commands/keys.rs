@@ -16,6 +16,7 @@ use detcd_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
 };
 use std::time::Duration;
+use tonic::Code;
 
 /// In etcd's API, a zero byte is both the lowest key and the end of a range without an upper bound.
 pub(crate) const UNBOUNDED: Bytes = Bytes::from_static(b"\0");
@@ -289,6 +290,9 @@ async fn streamed(client: &mut Client, request: RangeRequest) -> Result<RangeRes
     let mut chunks = loop {
         match client.kv().range_stream(client.request(request.clone())).await {
             Ok(response) => break response.into_inner(),
+            Err(status) if status.code() == Code::Unimplemented => {
+                return Err(Failure::from(status).with_bad_argument(BadArgument::Stream));
+            }
             Err(status) => client.recover(&mut retry, status.into()).await?,
         }
     };

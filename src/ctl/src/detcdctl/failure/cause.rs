@@ -47,6 +47,7 @@ pub(crate) enum BadArgument {
     LeaseId,
     Duration,
     KeyRange,
+    Stream,
     OutputFormat,
     Endpoint,
     NoLeaderEndpoint,
@@ -127,6 +128,10 @@ impl BadArgument {
             BadArgument::LeaseId => "Use an ID printed by `detcdctl lease grant` or `lease list`.",
             BadArgument::Duration => "Specify a duration with its unit, such as 500ms or 10s.",
             BadArgument::KeyRange => "Specify a key. The range end must sort after the key.",
+            BadArgument::Stream => {
+                "Omit --stream. It supports no sort order or revision filter, and requires the \
+                 etcd 3.7 API."
+            }
             BadArgument::OutputFormat => "Choose simple, json, fields, table or protobuf.",
             BadArgument::Endpoint => {
                 "Specify endpoints as a comma-separated list of HOST:PORT or https://HOST:PORT."
