@@ -24,6 +24,8 @@ struct Watcher<'a> {
     request: &'a WatchCreateRequest,
     /// All events before this revision were delivered.
     next_revision: i64,
+    /// The revision of the last event that was delivered, or 0.
+    last_event: i64,
     /// The position in `Stream::requests` right after the request that created it.
     first_later_request: usize,
 }
@@ -199,9 +201,12 @@ impl<'a> Checker<'a> {
             return self.check_created(response, revision);
         }
 
-        // A notification for the whole stream promises that every watcher has caught up.
+        // A notification for the whole stream promises that every watcher has caught up. etcd's Go
+        // client resumes each of them after its revision, even if it has received later events.
         if id == NO_ID {
             for watcher in self.watchers.values() {
+                let reason = "the revision is behind an event that was delivered";
+                ensure(watcher.last_event <= revision, Guarantee::Bookmarkable, reason)?;
                 self.check_delivered_up_to(watcher, revision)?;
             }
             return Ok(());
@@ -220,7 +225,8 @@ impl<'a> Checker<'a> {
 
         if let Some(last) = response.events.last() {
             self.check_events(&watcher, &response.events)?;
-            watcher.next_revision = revision_of(last) + 1;
+            watcher.last_event = revision_of(last);
+            watcher.next_revision = watcher.last_event + 1;
         } else {
             // This is a progress notification. A client that resumes after its revision must
             // neither get an event twice nor miss one.
@@ -328,7 +334,12 @@ impl<'a> Checker<'a> {
 
         let next_revision =
             if request.start_revision == 0 { revision + 1 } else { request.start_revision };
-        let watcher = Watcher { request, next_revision, first_later_request: self.next_request };
+        let watcher = Watcher {
+            request,
+            next_revision,
+            last_event: 0,
+            first_later_request: self.next_request,
+        };
         self.watchers.insert(response.watch_id, watcher);
         Ok(())
     }

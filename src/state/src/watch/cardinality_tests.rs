@@ -300,7 +300,7 @@ fn cancellations_leave_a_queued_progress_notification_in_place() {
     for watch_id in 1..WATCHERS {
         hub.cancel(stream, watch_id as i64);
     }
-    assert!(matches!(hub.stream(stream.0).outbox.front(), Some(Outgoing::Progress(_))));
+    assert!(matches!(hub.stream(stream.0).outbox.front(), Some(Outgoing::Progress)));
 
     // The notification is nevertheless sent last.
     let canceled = std::iter::from_fn(|| hub.next(stream)).map(|response| response.canceled);

@@ -224,7 +224,7 @@ impl Hub {
             }
 
             let stream = self.streams[id as usize].take().expect("the stream was just used");
-            self.work.add_sequential(stream.outbox.len());
+            self.work.add_sequential(stream.outbox.len() + stream.held.len());
             self.closed_streams.pop_front();
             self.free_streams.push(id);
         }
@@ -384,7 +384,7 @@ impl Hub {
     pub fn request_progress(&mut self, id: StreamId) {
         let revision = self.revision;
         let stream = self.streams[id.0 as usize].as_ref().expect("the stream is open");
-        if stream.ids.is_empty() || stream.progress_in_outbox >= QUEUED_PROGRESS_MAX {
+        if stream.ids.is_empty() || stream.progress_requests.len() >= QUEUED_PROGRESS_MAX {
             return;
         }
 
@@ -395,8 +395,8 @@ impl Hub {
         });
         if synced {
             let stream = self.stream(id.0);
-            stream.progress_in_outbox += 1;
-            stream.outbox.push_back(Outgoing::Progress(revision));
+            stream.progress_requests.push_back(revision);
+            stream.outbox.push_back(Outgoing::Progress);
             stream.wake();
         }
     }
@@ -619,7 +619,7 @@ impl Hub {
                     Some(self.take_events(id, slot, batch))
                 }
                 Outgoing::WatcherProgress(slot, serial) => self.watcher_progress(slot, serial),
-                Outgoing::Progress(at_least) => self.stream_progress(id, at_least),
+                Outgoing::Progress => self.stream_progress(id),
                 Outgoing::End(slot, serial) => self.cancel_compacted(id, slot, serial),
             };
             if response.is_some() {
@@ -629,17 +629,21 @@ impl Hub {
     }
 
     /// Selects as many complete revisions as fit in one response, or returns `None` if the watcher
-    /// has been canceled. Cancels it if its next events lack previous values that were too large to
-    /// read.
+    /// has been canceled or must wait for a progress notification. Cancels it if its next events
+    /// lack previous values that were too large to read.
     fn next_batch(&mut self, id: StreamId, slot: Slot, serial: u64) -> Option<Batch> {
+        let revision_max = self.stream(id.0).sendable_revision();
         let watcher = self.watcher_with_serial(slot, serial)?;
-        if let Some(first) = watcher.pending.front()
-            && first.is_incomplete
-        {
+        let first = watcher.pending.front().expect("an `Events` entry has pending items");
+        if first.revision > revision_max {
+            self.stream(id.0).held.push(Outgoing::Events(slot, serial));
+            return None;
+        }
+        if first.is_incomplete {
             self.cancel_for_memory(id, watcher.id, first.revision);
             return None;
         }
-        Some(watcher.next_batch(self.options.response_bytes))
+        Some(watcher.next_batch(self.options.response_bytes, revision_max))
     }
 
     /// Removes a batch from the watcher's pending items, and builds the response for it.
@@ -724,9 +728,9 @@ impl Hub {
     }
 
     /// The progress notification for a whole stream, at the revision that all its watchers have
-    /// reached. `None` if that is below `at_least`, the revision at the time of the request.
-    fn stream_progress(&mut self, id: StreamId, at_least: i64) -> Option<WatchResponse> {
-        self.stream(id.0).progress_in_outbox -= 1;
+    /// reached. `None` if that is below the revision at the time of the request.
+    fn stream_progress(&mut self, id: StreamId) -> Option<WatchResponse> {
+        let at_least = self.stream(id.0).take_progress_request();
         let stream = self.streams[id.0 as usize].as_ref().expect("the stream is open");
         self.work.add_sequential(stream.ids.len());
         let watchers = stream.ids.values().map(|&slot| self.watcher(slot));

@@ -27,7 +27,7 @@ impl Stream {
             assert!(is_ordered, "a watcher would get a revision twice, or out of order");
             assert_eq!(self.parked.contains(slot), watcher.state == WatcherState::Parked);
 
-            let turns = self.outbox.iter().filter(
+            let turns = self.outbox.iter().chain(&self.held).filter(
                 |entry| matches!(entry, Outgoing::Events(_, serial) if *serial == watcher.serial),
             );
             assert_eq!(

@@ -36,6 +36,8 @@ struct Client {
     canceled: bool,
     /// The first revision whose events have not arrived yet.
     next: i64,
+    /// The revision of the last event received, or 0.
+    last_event: i64,
     /// While a fragmented response is incomplete, the revision of the last event received.
     fragment_of: Option<i64>,
 }
@@ -108,7 +110,8 @@ impl StreamModel {
             assert!(is_valid, "an empty range was accepted");
 
             let next = if request.start_revision == 0 { at + 1 } else { request.start_revision };
-            let client = Client { request, canceled: false, next, fragment_of: None };
+            let client =
+                Client { request, canceled: false, next, last_event: 0, fragment_of: None };
             assert!(
                 self.clients.insert(response.watch_id, client).is_none(),
                 "one id, two watchers"
@@ -136,6 +139,7 @@ impl StreamModel {
                 client.next = client.next.max(revision + 1);
             } else {
                 check_events(client, past, response);
+                client.last_event = revision;
             }
         }
     }
@@ -157,9 +161,10 @@ impl StreamModel {
     }
 }
 
-/// Bookmarkable: all events up to a reported revision have arrived.
+/// Bookmarkable: all events up to a reported revision have arrived, and no later one.
 fn check_progress(client: &Client, past: Past, revision: i64) {
     assert!(client.fragment_of.is_none(), "progress between fragments");
+    assert!(client.last_event <= revision, "Bookmarkable: a client would repeat an event");
     assert!(client.request.start_revision <= revision || client.next > revision);
     for expected_events in client.next..=revision {
         assert!(

@@ -20,8 +20,8 @@ pub(crate) enum Outgoing {
     Events(Slot, u64),
     /// A progress notification for one watcher.
     WatcherProgress(Slot, u64),
-    /// A progress notification for all watchers, for this revision or a later one.
-    Progress(i64),
+    /// A progress notification for all watchers, in response to the oldest of `progress_requests`.
+    Progress,
     /// The cancellation of a watcher whose revision is compacted.
     End(Slot, u64),
 }
@@ -30,9 +30,11 @@ pub(crate) enum Outgoing {
 ///
 /// Invariants:
 /// - `queued` and `queued_bytes` are the sums over the pending items of all its watchers;
-/// - a watcher has at most one `Events` entry in `outbox`;
+/// - a watcher has at most one `Events` entry in `outbox` and `held` together;
 /// - events that were queued before a `Progress` entry are sent before it: each watcher with
-///   pending items has an earlier entry, which stays at the front until all of them are sent.
+///   pending items has an earlier entry, which stays at the front until all of them are sent;
+/// - events that were published after a progress request are sent after its response. etcd's Go
+///   client resumes every watcher from a notification, and would otherwise repeat those events.
 pub(crate) struct Stream {
     /// Maps watch IDs to slots.
     pub(crate) ids: BTreeMap<i64, Slot>,
@@ -52,8 +54,10 @@ pub(crate) struct Stream {
     pub(crate) replies: usize,
     /// How many of those replies report that an existing watcher was canceled.
     cancellations: usize,
-    /// The number of `Progress` entries in `outbox`.
-    pub(crate) progress_in_outbox: usize,
+    /// The hub's revision at each progress request that has an entry in `outbox`, oldest first.
+    pub(crate) progress_requests: VecDeque<i64>,
+    /// `Events` entries whose remaining items must wait for the next `Progress` entry.
+    pub(crate) held: Vec<Outgoing>,
     /// Watchers waiting for queue space.
     pub(crate) parked: BTreeSet<Slot>,
     /// Wakes the reader when a response is ready. Registered when the reader polls an empty stream.
@@ -78,7 +82,8 @@ impl Stream {
             sending_bytes: 0,
             replies: 0,
             cancellations: 0,
-            progress_in_outbox: 0,
+            progress_requests: VecDeque::new(),
+            held: Vec::new(),
             parked: BTreeSet::new(),
             waker: None,
             progress_watchers: 0,
@@ -119,7 +124,7 @@ impl Stream {
     /// A stream-wide progress notification waits for all queued cancel responses. Otherwise the
     /// client would assume that it covers a canceled watcher, whose events may have been dropped.
     pub(crate) fn pop_outgoing(&mut self) -> Option<Outgoing> {
-        while self.cancellations > 0 && matches!(self.outbox.front(), Some(Outgoing::Progress(_))) {
+        while self.cancellations > 0 && matches!(self.outbox.front(), Some(Outgoing::Progress)) {
             self.outbox.rotate_left(1);
         }
 
@@ -129,6 +134,20 @@ impl Stream {
             self.cancellations -= usize::from(is_cancellation(response));
         }
         Some(outgoing)
+    }
+
+    /// The newest revision whose events may be sent before the next progress notification.
+    pub(crate) fn sendable_revision(&self) -> i64 {
+        self.progress_requests.front().copied().unwrap_or(i64::MAX)
+    }
+
+    /// Removes the oldest progress request and returns its revision. The events that were waiting
+    /// for its response are sent next.
+    pub(crate) fn take_progress_request(&mut self) -> i64 {
+        for entry in self.held.drain(..).rev() {
+            self.outbox.push_front(entry);
+        }
+        self.progress_requests.pop_front().expect("each `Progress` entry has a request")
     }
 
     /// Wakes the reader, if it is waiting.

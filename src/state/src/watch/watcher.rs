@@ -88,8 +88,8 @@ pub struct Batch {
 /// Invariants:
 /// - the revisions in `pending` increase, and are below `next` unless the watcher is synced;
 /// - the watcher gets no more events from history for a revision below `next`;
-/// - `in_outbox` says whether the stream's `outbox` has an `Events` entry for this watcher. It
-///   has one whenever `pending` is not empty.
+/// - `in_outbox` says whether the stream's `outbox` or `held` has an `Events` entry for this
+///   watcher. It has one whenever `pending` is not empty.
 pub(crate) struct Watcher {
     /// Distinguishes this watcher from earlier ones in the same slot.
     pub(crate) serial: u64,
@@ -163,12 +163,13 @@ impl Watcher {
         }
     }
 
-    /// Selects as many leading pending items as fit in a response of about `bytes_max`.
-    pub(crate) fn next_batch(&self, bytes_max: usize) -> Batch {
+    /// Selects as many pending items up to `revision_max` as fit in a response of about
+    /// `bytes_max`.
+    pub(crate) fn next_batch(&self, bytes_max: usize, revision_max: i64) -> Batch {
         let mut batch = Batch { watch_id: self.id, ..Batch::default() };
         for item in &self.pending {
             let is_full = batch.items > 0 && batch.size.bytes + item.size_bytes > bytes_max;
-            if is_full || item.is_incomplete {
+            if is_full || item.is_incomplete || item.revision > revision_max {
                 break;
             }
 
