@@ -2,7 +2,6 @@
 
 use super::history::{History, Revisions};
 use super::model::ModelStore;
-use super::stream::Outgoing;
 use super::{Hub, HubOptions, StepBudget, StreamId};
 use crate::mvcc::{Change, ColdValue, HistoryQuery};
 use bytes::Bytes;
@@ -290,7 +289,7 @@ fn catching_up_does_not_visit_each_previous_value_for_each_watcher() {
     assert_eq!(std::iter::from_fn(|| hub.next(stream)).count(), count);
 }
 
-/// Reordering the outbox for each cancellation would take quadratic time.
+/// Later events wait for the notification, so it must not wait for the cancellations.
 #[test]
 fn cancellations_leave_a_queued_progress_notification_in_place() {
     let mut hub = Hub::new(HubOptions::default(), 1);
@@ -300,9 +299,7 @@ fn cancellations_leave_a_queued_progress_notification_in_place() {
     for watch_id in 1..WATCHERS {
         hub.cancel(stream, watch_id as i64);
     }
-    assert!(matches!(hub.stream(stream.0).outbox.front(), Some(Outgoing::Progress)));
 
-    // The notification is nevertheless sent last.
     let canceled = std::iter::from_fn(|| hub.next(stream)).map(|response| response.canceled);
-    assert!(canceled.eq((0..WATCHERS).map(|position| position < WATCHERS - 1)));
+    assert!(canceled.eq((0..WATCHERS).map(|position| position > 0)));
 }

@@ -8,7 +8,7 @@ use super::matches::Matches;
 use super::options::HubOptions;
 use super::owner::{Owner, rejection};
 use super::ranges::{KeyRange, RangeIndex, Slot};
-use super::stream::{Outgoing, QUEUED_PROGRESS_MAX, Stream};
+use super::stream::{Outgoing, ProgressRequest, QUEUED_PROGRESS_MAX, Stream};
 use super::watcher::{Batch, Item, Watcher, WatcherState};
 use crate::auth::identity::Identity;
 use crate::auth::users::AuthStore;
@@ -366,6 +366,11 @@ impl Hub {
         compact_revision: i64,
     ) {
         let Some(&slot) = self.stream(id.0).ids.get(&watch_id) else { return };
+        if let Some(dropped) = self.watcher(slot).pending.front().map(|item| item.revision) {
+            for request in &mut self.stream(id.0).progress_requests {
+                request.has_dropped_events |= dropped <= request.revision;
+            }
+        }
         self.remove_watcher(slot);
 
         // Dropping the watcher's events may have freed queue space, so resume parked watchers now.
@@ -395,7 +400,8 @@ impl Hub {
         });
         if synced {
             let stream = self.stream(id.0);
-            stream.progress_requests.push_back(revision);
+            let request = ProgressRequest { revision, has_dropped_events: false };
+            stream.progress_requests.push_back(request);
             stream.outbox.push_back(Outgoing::Progress);
             stream.wake();
         }
@@ -618,7 +624,7 @@ impl Hub {
                     }
                     Some(self.take_events(id, slot, batch))
                 }
-                Outgoing::WatcherProgress(slot, serial) => self.watcher_progress(slot, serial),
+                Outgoing::WatcherProgress(slot, serial) => self.watcher_progress(id, slot, serial),
                 Outgoing::Progress => self.stream_progress(id),
                 Outgoing::End(slot, serial) => self.cancel_compacted(id, slot, serial),
             };
@@ -712,14 +718,15 @@ impl Hub {
 
     /// The progress notification for one watcher. `None` if it was canceled, or has not reached its
     /// start revision.
-    fn watcher_progress(&mut self, slot: Slot, serial: u64) -> Option<WatchResponse> {
+    fn watcher_progress(&mut self, id: StreamId, slot: Slot, serial: u64) -> Option<WatchResponse> {
+        let sendable = self.stream(id.0).sendable_revision();
         let watcher = self.watchers[slot as usize].as_mut()?;
         if watcher.serial != serial {
             return None;
         }
         watcher.progress_in_outbox = false;
 
-        let position = watcher.position(self.revision);
+        let position = watcher.position(self.revision).min(sendable);
         if position < watcher.start {
             return None;
         }
@@ -727,22 +734,16 @@ impl Hub {
         Some(self.response(watch_id, position))
     }
 
-    /// The progress notification for a whole stream, at the revision that all its watchers have
-    /// reached. `None` if that is below the revision at the time of the request.
+    /// The response to a stream's oldest progress request. All its watchers were synced at the time
+    /// of the request, so their events up to that revision have been sent, or dropped by a
+    /// cancellation. In that case, the request is repeated after the cancel response.
     fn stream_progress(&mut self, id: StreamId) -> Option<WatchResponse> {
-        let at_least = self.stream(id.0).take_progress_request();
-        let stream = self.streams[id.0 as usize].as_ref().expect("the stream is open");
-        self.work.add_sequential(stream.ids.len());
-        let watchers = stream.ids.values().map(|&slot| self.watcher(slot));
-        let position = watchers.map(|watcher| watcher.position(self.revision)).min()?;
-        let all_started = stream.ids.values().all(|&slot| self.watcher(slot).start <= position);
-
-        // A watcher that was created or fell behind since the request makes the stream unsynced
-        // again.
-        if !all_started || position < at_least {
+        let request = self.stream(id.0).take_progress_request();
+        if request.has_dropped_events {
+            self.request_progress(id);
             return None;
         }
-        Some(self.response(NO_WATCH_ID, position))
+        Some(self.response(NO_WATCH_ID, request.revision))
     }
 
     /// Removes a watcher whose next revision has been compacted, and returns the cancel response.

@@ -26,6 +26,15 @@ pub(crate) enum Outgoing {
     End(Slot, u64),
 }
 
+/// A request for a stream-wide progress notification.
+pub(crate) struct ProgressRequest {
+    /// The hub's revision at the time of the request.
+    pub(crate) revision: i64,
+    /// Whether a canceled watcher has dropped events up to `revision`. The client reads that
+    /// cancellation only after the notification, and would assume that the watcher had no events.
+    pub(crate) has_dropped_events: bool,
+}
+
 /// One watch stream.
 ///
 /// Invariants:
@@ -52,10 +61,8 @@ pub(crate) struct Stream {
     pub(crate) sending_bytes: usize,
     /// The number of `Reply` entries in `outbox`.
     pub(crate) replies: usize,
-    /// How many of those replies report that an existing watcher was canceled.
-    cancellations: usize,
-    /// The hub's revision at each progress request that has an entry in `outbox`, oldest first.
-    pub(crate) progress_requests: VecDeque<i64>,
+    /// The request for each `Progress` entry in `outbox`, oldest first.
+    pub(crate) progress_requests: VecDeque<ProgressRequest>,
     /// `Events` entries whose remaining items must wait for the next `Progress` entry.
     pub(crate) held: Vec<Outgoing>,
     /// Watchers waiting for queue space.
@@ -81,7 +88,6 @@ impl Stream {
             queued_bytes: 0,
             sending_bytes: 0,
             replies: 0,
-            cancellations: 0,
             progress_requests: VecDeque::new(),
             held: Vec::new(),
             parked: BTreeSet::new(),
@@ -114,36 +120,27 @@ impl Stream {
     /// Queues the response to a request, and wakes the reader.
     pub(crate) fn reply(&mut self, response: WatchResponse) {
         self.replies += 1;
-        self.cancellations += usize::from(is_cancellation(&response));
         self.outbox.push_back(Outgoing::Reply(Box::new(response)));
         self.wake();
     }
 
     /// Removes the next entry from the outbox.
-    ///
-    /// A stream-wide progress notification waits for all queued cancel responses. Otherwise the
-    /// client would assume that it covers a canceled watcher, whose events may have been dropped.
     pub(crate) fn pop_outgoing(&mut self) -> Option<Outgoing> {
-        while self.cancellations > 0 && matches!(self.outbox.front(), Some(Outgoing::Progress)) {
-            self.outbox.rotate_left(1);
-        }
-
         let outgoing = self.outbox.pop_front()?;
-        if let Outgoing::Reply(response) = &outgoing {
+        if matches!(outgoing, Outgoing::Reply(_)) {
             self.replies -= 1;
-            self.cancellations -= usize::from(is_cancellation(response));
         }
         Some(outgoing)
     }
 
-    /// The newest revision whose events may be sent before the next progress notification.
+    /// The newest revision that may be reported before the next stream-wide notification.
     pub(crate) fn sendable_revision(&self) -> i64 {
-        self.progress_requests.front().copied().unwrap_or(i64::MAX)
+        self.progress_requests.front().map_or(i64::MAX, |request| request.revision)
     }
 
-    /// Removes the oldest progress request and returns its revision. The events that were waiting
-    /// for its response are sent next.
-    pub(crate) fn take_progress_request(&mut self) -> i64 {
+    /// Removes the oldest progress request. The events that were waiting for its response are sent
+    /// next.
+    pub(crate) fn take_progress_request(&mut self) -> ProgressRequest {
         for entry in self.held.drain(..).rev() {
             self.outbox.push_front(entry);
         }
@@ -156,9 +153,4 @@ impl Stream {
             waker.wake();
         }
     }
-}
-
-/// Whether a response cancels an existing watcher, as opposed to rejecting a create request.
-fn is_cancellation(response: &WatchResponse) -> bool {
-    response.canceled && !response.created
 }
