@@ -388,11 +388,13 @@ impl Hub {
     /// all of them are synced and have reached their start revision.
     pub fn request_progress(&mut self, id: StreamId) {
         let revision = self.revision;
-        let stream = self.streams[id.0 as usize].as_ref().expect("the stream is open");
-        if stream.ids.is_empty() || stream.progress_requests.len() >= QUEUED_PROGRESS_MAX {
+        let stream = self.stream(id.0);
+        stream.has_deferred_progress = stream.progress_requests.len() >= QUEUED_PROGRESS_MAX;
+        if stream.ids.is_empty() || stream.has_deferred_progress {
             return;
         }
 
+        let stream = self.streams[id.0 as usize].as_ref().expect("the stream is open");
         self.work.add_sequential(stream.ids.len());
         let synced = stream.ids.values().all(|&slot| {
             let watcher = self.watcher(slot);
@@ -739,11 +741,10 @@ impl Hub {
     /// cancellation. In that case, the request is repeated after the cancel response.
     fn stream_progress(&mut self, id: StreamId) -> Option<WatchResponse> {
         let request = self.stream(id.0).take_progress_request();
-        if request.has_dropped_events {
+        if request.has_dropped_events || self.stream(id.0).has_deferred_progress {
             self.request_progress(id);
-            return None;
         }
-        Some(self.response(NO_WATCH_ID, request.revision))
+        (!request.has_dropped_events).then(|| self.response(NO_WATCH_ID, request.revision))
     }
 
     /// Removes a watcher whose next revision has been compacted, and returns the cancel response.

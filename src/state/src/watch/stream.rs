@@ -7,7 +7,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 /// The maximum number of progress requests queued in a stream's outbox. Further requests are
-/// ignored, as they are on an unsynced stream.
+/// merged into one, which is handled once there is space.
 pub(crate) const QUEUED_PROGRESS_MAX: usize = 4;
 
 /// An entry in a stream's outbox. Watchers are identified by slot and serial number, because a
@@ -63,6 +63,8 @@ pub(crate) struct Stream {
     pub(crate) replies: usize,
     /// The request for each `Progress` entry in `outbox`, oldest first.
     pub(crate) progress_requests: VecDeque<ProgressRequest>,
+    /// Whether a progress request has arrived while `progress_requests` was full.
+    pub(crate) has_deferred_progress: bool,
     /// `Events` entries whose remaining items must wait for the next `Progress` entry.
     pub(crate) held: Vec<Outgoing>,
     /// Watchers waiting for queue space.
@@ -89,6 +91,7 @@ impl Stream {
             sending_bytes: 0,
             replies: 0,
             progress_requests: VecDeque::new(),
+            has_deferred_progress: false,
             held: Vec::new(),
             parked: BTreeSet::new(),
             waker: None,
