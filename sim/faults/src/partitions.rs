@@ -6,6 +6,8 @@ use sim_check::causes::Cause;
 use sim_check::causes::ledger::ALL;
 use sim_cluster::clients::{lease_probe, stale_read_probe};
 use sim_cluster::members::cluster::{Cluster, Link};
+use sim_cluster::network::addresses::peer_address;
+use sim_cluster::network::sockets::{self, Impairment};
 use sim_cluster::owned::Undo;
 use sim_machine::time::MILLISECOND;
 use sim_plan::fault::{Direction, Fault, Target};
@@ -18,6 +20,9 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
         }
         Fault::CutLinks { ref links, for_ms, .. } => {
             Effect::reversible(cluster.cut(cluster.member_links(links)), for_ms)
+        }
+        Fault::ResetLinks { ref links, for_ms } => {
+            Effect::reversible(reset_links(cluster, links), for_ms)
         }
         Fault::CutClients { target, for_ms } => {
             let member = cluster.resolve(target);
@@ -50,6 +55,20 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
 /// Cuts the links between `member` and all other members.
 pub(crate) fn isolate(cluster: &Cluster, member: usize, direction: Direction) -> Undo {
     cluster.cut(cluster.links_around(member, direction))
+}
+
+/// Resets the connections between each pair of members, whichever of the two opens them.
+fn reset_links(cluster: &Cluster, pairs: &[(usize, usize)]) -> Undo {
+    let links: Vec<_> =
+        pairs.iter().flat_map(|&(one, other)| [(one, other), (other, one)]).collect();
+    let addresses =
+        links.iter().map(|&(from, to)| (peer_address(from).ip(), peer_address(to).ip()));
+
+    let mut undo = sockets::impair(addresses.collect(), Impairment::Reset);
+    for (from, to) in links {
+        undo = undo.and(cluster.tolerate(Cause::CutFrom(to), 1 << from, Duration::ZERO));
+    }
+    undo
 }
 
 /// Cuts `links`, which lead from `member` to clients and back.

@@ -144,6 +144,10 @@ pub enum Fault {
         links: Vec<(usize, usize)>,
         for_ms: u64,
     },
+    /// Resets the connections between these pairs of members, and each new one as soon as it is
+    /// opened, as a failing proxy does. Unlike with `cut-links`, both members notice immediately,
+    /// and no retransmission backoff outlasts the fault. Members must communicate over TCP.
+    ResetLinks { links: Vec<(usize, usize)>, for_ms: u64 },
     /// Isolates the target for `period_ms` and reconnects it for as long, `times` times.
     Flap { target: Target, period_ms: u64, times: u64 },
     /// Messages take this long, on the whole network or only on `links`. Single links need a plan
@@ -415,6 +419,7 @@ impl Fault {
         match self {
             Fault::Isolate { .. } => "isolate",
             Fault::CutLinks { .. } => "cut-links",
+            Fault::ResetLinks { .. } => "reset-links",
             Fault::Flap { .. } => "flap",
             Fault::Delay { .. } => "delay",
             Fault::Loss { .. } => "loss",

@@ -174,7 +174,7 @@ pub enum InvalidPlan {
         rule: &'static str,
     },
     /// The action with this `at_ms` would have no effect.
-    #[error("the action at {0} ms slows individual links, so members must use TCP")]
+    #[error("the action at {0} ms affects individual links, so members must use TCP")]
     LinksWithoutTcp(u64),
     /// The availability requirements cannot be computed, or the run would not exercise them.
     #[error("a plan with a `condition` must have {0}")]
@@ -672,7 +672,9 @@ impl Plan {
                 Fault::FsyncSlow { from_ms, to_ms, .. } if from_ms > to_ms => {
                     return Err(InvalidPlan::EmptyLatencyRange);
                 }
-                Fault::Delay { links, .. } | Fault::Loss { links, .. }
+                Fault::Delay { links, .. }
+                | Fault::Loss { links, .. }
+                | Fault::ResetLinks { links, .. }
                     if !links.is_empty() && !self.options.uses_tcp() =>
                 {
                     return Err(InvalidPlan::LinksWithoutTcp(*at_ms));

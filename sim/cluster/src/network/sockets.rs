@@ -38,6 +38,9 @@ const PACKET_BYTES: usize = 500;
 /// the two URLs with host names.
 pub(crate) const PEER_PORTS: [u16; 4] = [2380, 2381, 2382, 2383];
 
+/// The addresses of a sender and a receiver.
+pub type Link = (IpAddr, IpAddr);
+
 /// The sockets of one run.
 struct Sockets {
     wire: Wire,
@@ -46,8 +49,8 @@ struct Sockets {
     rng: SimRng,
     /// For each listening address, the connections that it has not accepted yet.
     listeners: BTreeMap<SocketAddr, Weak<Backlog>>,
-    /// The open connections, with the address of their server.
-    connections: Vec<(IpAddr, Weak<Mutex<Connection>>)>,
+    /// The open connections, each with the link from its client to its server.
+    connections: Vec<(Link, Weak<Mutex<Connection>>)>,
     redirects: BTreeMap<SocketAddr, SocketAddr>,
     failing_accepts: Vec<IpAddr>,
     /// The initial members that seem to be down until they first serve. See
@@ -65,12 +68,15 @@ struct Sockets {
 /// A fault on a single link.
 pub enum Impairment {
     Latency(Range<Duration>),
-    Loss { per_mille: u64 },
+    Loss {
+        per_mille: u64,
+    },
+    /// The sender's connections to the receiver are reset, new ones right after they are opened.
+    Reset,
 }
 
 struct ImpairedLinks {
-    /// The address of the sender and of the receiver, for each link.
-    links: Vec<(IpAddr, IpAddr)>,
+    links: Vec<Link>,
     impairment: Impairment,
 }
 
@@ -79,8 +85,14 @@ impl Sockets {
         PEER_PORTS.contains(&address.port()) && self.not_yet_up.contains(&address.ip())
     }
 
+    fn resets(&self, link: Link) -> bool {
+        self.impaired.iter().any(|impaired| {
+            matches!(impaired.impairment, Impairment::Reset) && impaired.links.contains(&link)
+        })
+    }
+
     /// Picks how long a packet takes on a link. `None` if it takes the usual time.
-    fn sample_latency(&mut self, link: (IpAddr, IpAddr)) -> Option<Duration> {
+    fn sample_latency(&mut self, link: Link) -> Option<Duration> {
         let mut latency = Duration::ZERO;
         for impaired in self.impaired.iter().filter(|impaired| impaired.links.contains(&link)) {
             match &impaired.impairment {
@@ -97,6 +109,7 @@ impl Sockets {
                     }
                     latency += waited;
                 }
+                Impairment::Reset => {}
             }
         }
         if latency.is_zero() { None } else { Some(latency) }
@@ -211,8 +224,13 @@ pub(crate) fn pick_encoding() -> Encoding {
 
 /// Resets all connections that were made to this address.
 pub(crate) fn reset(server: IpAddr) {
+    reset_where(|(_, to)| to == server);
+}
+
+/// Resets the connections whose link from client to server matches.
+fn reset_where(matches: impl Fn(Link) -> bool) {
     let all = with_sockets(|sockets| sockets.connections.clone());
-    for (_, connection) in all.iter().filter(|(to, _)| *to == server) {
+    for (_, connection) in all.iter().filter(|(link, _)| matches(*link)) {
         if let Some(connection) = connection.upgrade() {
             lock(&connection).reset();
         }
@@ -253,9 +271,12 @@ pub fn limit_rate(bytes_per_second: u64) -> Undo {
     Undo::new(|| with_sockets(|sockets| sockets.bytes_per_second = None))
 }
 
-/// Delays or loses the packets on some links, each given as the addresses of its sender and its
-/// receiver.
-pub fn impair(links: Vec<(IpAddr, IpAddr)>, impairment: Impairment) -> Undo {
+/// Delays or loses the packets on some links, or resets their connections.
+pub fn impair(links: Vec<Link>, impairment: Impairment) -> Undo {
+    if matches!(impairment, Impairment::Reset) {
+        reset_where(|link| links.contains(&link));
+    }
+
     let impaired = Arc::new(ImpairedLinks { links, impairment });
     with_sockets(|sockets| sockets.impaired.push(impaired.clone()));
     Undo::new(move || {
@@ -398,12 +419,14 @@ impl SimSocket {
             };
 
             if let Ok(tcp) = connected {
+                let link = (tcp.local_addr()?.ip(), to.ip());
                 let connection = Arc::<Mutex<Connection>>::default();
+                lock(&connection).is_reset = with_sockets(|sockets| sockets.resets(link));
                 lock(&connection).is_to_peer_port = PEER_PORTS.contains(&to.port());
                 lock(&backlog).push_back(connection.clone());
                 with_sockets(|sockets| {
                     sockets.connections.retain(|(_, connection)| connection.strong_count() > 0);
-                    sockets.connections.push((to.ip(), Arc::downgrade(&connection)));
+                    sockets.connections.push((link, Arc::downgrade(&connection)));
                 });
                 return Ok(SimSocket::new(tcp, connection, TO_CLIENT));
             }

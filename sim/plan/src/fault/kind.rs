@@ -46,6 +46,7 @@ impl Fault {
         match self {
             Fault::Isolate { .. }
             | Fault::CutLinks { .. }
+            | Fault::ResetLinks { .. }
             | Fault::Flap { .. }
             | Fault::CutClients { .. }
             | Fault::Lag { .. }
