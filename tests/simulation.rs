@@ -3,6 +3,7 @@
 //!
 //! The simulator is a subprocess, because it is compiled with `--cfg madsim`.
 
+use harness::Run;
 use harness::simulator::simulator;
 use std::io::{self, Write};
 use std::path::Path;
@@ -89,4 +90,18 @@ fn replay_with_much_less_downtime_than_etcd_had_is_flagged() {
     // These logs show the partition only some seconds after it began.
     assert!(drafted_plan("partition-3.5", &[]).contains(WARNING));
     assert!(!drafted_plan("paused-followers-3.7", &[]).contains(WARNING));
+}
+
+/// The recordings are from `downtime_of_a_flapping_link_matches_the_clients`, whose proxy resets the
+/// only remaining link eight times for 2 s. With a 3 s election timeout, its client measures 17 s of
+/// downtime. If the link drops packets instead, retransmissions miss the 0.6 s in which it is up.
+#[test]
+fn prediction_for_a_link_that_was_reset_includes_no_retransmission_backoff() {
+    let arguments = ["replay", "sim/cli/testdata/flapping-proxy", "--set=election_ms=3000"];
+    let output = simulator(root(), &arguments).run_ok();
+
+    // The minimum, median and maximum of both plans, each with its unit.
+    let row = output.lines().find_map(|line| line.strip_prefix("outage time")).unwrap();
+    let predicted_secs: f64 = row.split_whitespace().nth(8).unwrap().parse().unwrap();
+    assert!((15.0..19.0).contains(&predicted_secs), "{output}");
 }

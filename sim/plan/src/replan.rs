@@ -133,7 +133,19 @@ pub fn draft(
         plan.actions.push(Action::at((warm_up_us - election_us) / 1_000, fault));
     }
 
-    plan.actions.extend(chosen.iter().filter_map(|cause| action(cause, from)));
+    for cause in &chosen {
+        let links = silent_links(cause, members);
+        let is_reset = links.iter().any(|&(one, other)| {
+            let ends = voters.get(one).zip(voters.get(other));
+            ends.is_some_and(|ends| was_reset(observations, diagnosis, ends, cause.from))
+        });
+        if is_reset {
+            let fault = Fault::ResetLinks { links, for_ms: (cause.to - cause.from) / 1_000 };
+            plan.actions.push(Action::at((cause.from - from) / 1_000, fault));
+        } else {
+            plan.actions.extend(action(cause, from));
+        }
+    }
     if chosen.iter().any(|cause| cause.kind == CauseKind::NoProgress) {
         warnings.push("requests timed out for an unknown reason, which is not replayed".into());
     }
@@ -292,6 +304,44 @@ fn last_affected_voter(causes: &[Cause], voter_count: usize) -> Option<usize> {
     (0..voter_count).max_by_key(|voter| {
         let first_fault = causes.iter().find(|cause| cause.members.contains(voter));
         first_fault.map_or(WallMicros::MAX, |cause| cause.from)
+    })
+}
+
+/// The links on which a network fault stopped all messages, in a cluster of this size.
+fn silent_links(cause: &Cause, members: usize) -> Vec<(usize, usize)> {
+    match cause.kind {
+        CauseKind::Partition | CauseKind::Silence | CauseKind::Rejected => cause.links.clone(),
+        CauseKind::Unreachable { is_refused: false } => {
+            let member = cause.members[0];
+            (0..members).filter(|other| *other != member).map(|other| (member, other)).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Whether a link that fell silent at `silent_from` lost its connections, and not just its packets.
+/// A member records a reset immediately, but waits an election timeout for a silent connection.
+///
+/// The difference matters once the link is back: a member redials within a tenth of the election
+/// timeout, whereas an open connection waits for its next retransmission.
+fn was_reset(
+    observations: &Observations,
+    diagnosis: &Diagnosis,
+    (&one, &other): (&usize, &usize),
+    silent_from: WallMicros,
+) -> bool {
+    let member_list = &diagnosis.member_list;
+    [(one, other), (other, one)].into_iter().any(|(observer, peer)| {
+        let Some(position) = member_list.recordings[observer] else { return false };
+        let recording = &observations.recordings[position];
+
+        // A silence begins with the last message, whose time is known only approximately.
+        let onset = silent_from.saturating_sub(recording.writer.heartbeat_ms * 1_000)
+            ..silent_from + recording.writer.election_ms * 1_000 / 2;
+        recording.lines().filter(|line| onset.contains(&line.at)).any(|line| match &line.kind {
+            LineKind::PeerLost { peer: id } => member_list.position(id) == Some(peer),
+            _ => false,
+        })
     })
 }
 
@@ -593,6 +643,38 @@ mod tests {
         let plan = replan_links(vec![whole], flaps()).plan;
 
         assert_eq!(plan.actions, replan_links(flaps(), Vec::new()).plan.actions);
+    }
+
+    /// The fault that replays `cause`, if m0 recorded the loss of m1 `lost_after` its start.
+    fn replayed_fault(cause: Cause, lost_after: Micros) -> Fault {
+        let mut observations = observations();
+        observations.recordings[1].id = 8;
+        let kind = line::LineKind::PeerLost { peer: "8".into() };
+        let lines = vec![TimedLine { at: cause.from + lost_after, kind }];
+        observations.recordings[0].incarnations.push(Incarnation { lines, ..Default::default() });
+
+        let diagnosis = Diagnosis { causes: vec![cause], start: START, ..diagnose(&observations) };
+        let mut plan = draft(&observations, &diagnosis, &timeline(), None).unwrap().plan;
+        plan.actions.pop().unwrap().fault
+    }
+
+    #[test]
+    fn link_is_reset_only_if_its_connection_was_lost_before_it_could_time_out() {
+        let silence = flaps().remove(0);
+
+        let reset = Fault::ResetLinks { links: vec![(0, 1)], for_ms: 2_000 };
+        assert_eq!(replayed_fault(silence.clone(), SECOND / 10), reset);
+        assert_eq!(replayed_fault(silence, SECOND).class(), "cut-links");
+    }
+
+    #[test]
+    fn unreachable_member_whose_connection_was_lost_immediately_has_all_its_links_reset() {
+        let kind = CauseKind::Unreachable { is_refused: false };
+        let absence = Cause { kind, members: vec![1], links: Vec::new(), ..flaps().remove(0) };
+
+        let reset = Fault::ResetLinks { links: vec![(1, 0), (1, 2)], for_ms: 2_000 };
+        assert_eq!(replayed_fault(absence.clone(), SECOND / 10), reset);
+        assert_eq!(replayed_fault(absence, SECOND).class(), "isolate");
     }
 
     #[test]
