@@ -668,16 +668,23 @@ impl Hub {
             events.extend(watcher.events(&item));
         }
 
+        watcher.pending_bytes -= size;
         stream.queued -= items;
         stream.queued_bytes -= size;
         stream.sending_bytes = size;
         self.queued_bytes -= size;
 
-        // If items remain, they must be sent before any progress notification in the outbox.
+        // Remaining items must precede a queued progress notification or cancellation, which both
+        // limit their number. Otherwise the watcher yields, since it may never run out of items.
         watcher.quiet = false;
         watcher.in_outbox = !watcher.pending.is_empty();
         if watcher.in_outbox {
-            stream.outbox.push_front(Outgoing::Events(slot, serial));
+            let is_ending = matches!(watcher.state, WatcherState::Compacted { .. });
+            if is_ending || !stream.progress_requests.is_empty() {
+                stream.outbox.push_front(Outgoing::Events(slot, serial));
+            } else {
+                stream.outbox.push_back(Outgoing::Events(slot, serial));
+            }
         }
         self.events += count as u64;
         let watch_id = watcher.id;
@@ -786,7 +793,10 @@ impl Hub {
         let items_max =
             self.options.queue_items + self.options.queue_items_per_watcher * stream.ids.len();
 
-        if stream.queued >= items_max || stream.queued_bytes + stream.sending_bytes >= bytes_max {
+        let bytes = stream.queued_bytes + stream.sending_bytes;
+        if stream.is_full_for(watcher.pending.len(), stream.queued, items_max)
+            || stream.is_full_for(watcher.pending_bytes, bytes, bytes_max)
+        {
             watcher.state = WatcherState::Parked;
             watcher.next = item.revision;
             stream.parked.insert(slot);
@@ -796,6 +806,7 @@ impl Hub {
         stream.queued += 1;
         stream.queued_bytes += item.size_bytes;
         self.queued_bytes += item.size_bytes;
+        watcher.pending_bytes += item.size_bytes;
         watcher.pending.push_back(item);
         if !watcher.in_outbox {
             watcher.in_outbox = true;
@@ -831,9 +842,8 @@ impl Hub {
         let stream = self.streams[watcher.stream as usize].as_mut().expect("the stream is open");
 
         stream.queued -= watcher.pending.len();
-        let bytes: usize = watcher.pending.iter().map(|item| item.size_bytes).sum();
-        stream.queued_bytes -= bytes;
-        self.queued_bytes -= bytes;
+        stream.queued_bytes -= watcher.pending_bytes;
+        self.queued_bytes -= watcher.pending_bytes;
         stream.ids.remove(&watcher.id);
         stream.range_bytes -= watcher.range.bytes();
         stream.progress_watchers -= usize::from(watcher.progress_notify);

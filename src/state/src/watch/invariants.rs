@@ -20,7 +20,11 @@ impl Stream {
             let watcher = watchers[*slot as usize].as_ref().expect("each ID has a watcher");
             let pending = watcher.pending.iter();
             queued += pending.len();
-            queued_bytes += pending.clone().map(|item| item.size_bytes).sum::<usize>();
+            queued_bytes += watcher.pending_bytes;
+            assert_eq!(
+                watcher.pending_bytes,
+                pending.clone().map(|item| item.size_bytes).sum::<usize>()
+            );
 
             let is_ordered =
                 pending.is_sorted_by(|earlier, later| earlier.revision < later.revision);

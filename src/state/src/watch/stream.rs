@@ -120,6 +120,15 @@ impl Stream {
         Some(id)
     }
 
+    /// Whether a watcher that holds `own` of the `used` items or bytes has reached their `limit`.
+    ///
+    /// The last quarter is reserved for watchers that hold at most an equal share. Otherwise a busy
+    /// watcher would refill the queue first each time, and the others would stay parked.
+    pub(crate) fn is_full_for(&self, own: usize, used: usize, limit: usize) -> bool {
+        let reserve = if own > limit / self.ids.len() { limit / 4 } else { 0 };
+        used >= limit - reserve
+    }
+
     /// Queues the response to a request, and wakes the reader.
     pub(crate) fn reply(&mut self, response: WatchResponse) {
         self.replies += 1;

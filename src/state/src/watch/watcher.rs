@@ -108,6 +108,8 @@ pub(crate) struct Watcher {
     pub(crate) next: i64,
     pub(crate) state: WatcherState,
     pub(crate) pending: VecDeque<Item>,
+    /// The total size of `pending`.
+    pub(crate) pending_bytes: usize,
     pub(crate) in_outbox: bool,
     /// No event was sent since the stream's progress timer last fired.
     pub(crate) quiet: bool,
@@ -138,6 +140,7 @@ impl Watcher {
             next: request.start_revision,
             state: WatcherState::Synced,
             pending: VecDeque::new(),
+            pending_bytes: 0,
             in_outbox: false,
             quiet: true,
             progress_in_outbox: false,
