@@ -92,9 +92,9 @@ fn replay_with_much_less_downtime_than_etcd_had_is_flagged() {
     assert!(!drafted_plan("paused-followers-3.7", &[]).contains(WARNING));
 }
 
-/// The recordings are from `downtime_of_a_flapping_link_matches_the_clients`, whose proxy resets the
-/// only remaining link eight times for 2 s. With a 3 s election timeout, its client measures 17 s of
-/// downtime. If the link drops packets instead, retransmissions miss the 0.6 s in which it is up.
+/// The recordings are from `downtime_of_a_flapping_link_matches_the_clients`, whose proxy resets
+/// the only remaining link eight times for 2 s. With a 3 s election timeout, its client measures
+/// 17 s of downtime. If the link drops packets instead, retransmissions miss its 0.6 s of uptime.
 #[test]
 fn prediction_for_a_link_that_was_reset_includes_no_retransmission_backoff() {
     let arguments = ["replay", "sim/cli/testdata/flapping-proxy", "--set=election_ms=3000"];
@@ -104,4 +104,17 @@ fn prediction_for_a_link_that_was_reset_includes_no_retransmission_backoff() {
     let row = output.lines().find_map(|line| line.strip_prefix("outage time")).unwrap();
     let predicted_secs: f64 = row.split_whitespace().nth(8).unwrap().parse().unwrap();
     assert!((15.0..19.0).contains(&predicted_secs), "{output}");
+}
+
+/// A proxy closed the leader's connections for 8 s, and a real client saw 3.0 s of downtime.
+/// Members fail over sooner than their 3 s election timeout only if their connections are refused.
+#[test]
+fn replay_of_a_leader_behind_a_failing_proxy_waits_for_the_election_timeout() {
+    let recordings = "sim/cli/testdata/leader-behind-failing-proxy";
+    let plan = simulator(root(), &["from-recording", recordings]).run_ok();
+
+    // For example: "# Total downtime: 3020 ms recorded, 3030 ms replayed."
+    let line = plan.lines().find_map(|line| line.strip_prefix("# Total downtime:")).unwrap();
+    let replayed_ms: u64 = line.split_whitespace().nth(3).unwrap().parse().unwrap();
+    assert!(plan.contains("reset-links") && (2_500..4_000).contains(&replayed_ms), "{plan}");
 }

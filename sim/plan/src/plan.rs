@@ -643,6 +643,11 @@ impl Plan {
             Fault::Loss { per_mille: 1001.., .. } | Fault::ReadError { per_mille: 1001.., .. } => {
                 Some("`per_mille` must be at most 1000")
             }
+            Fault::ResetLinks { links, .. }
+                if links.is_empty() || links.iter().any(|(one, other)| one == other) =>
+            {
+                Some("`links` must list pairs of different members")
+            }
             Fault::DiskError(error) => error.violated_rule(),
             Fault::Terminate { signals: 0 | 3.., .. } => Some("`signals` must be 1 or 2"),
             _ => None,
@@ -776,6 +781,17 @@ mod tests {
         let error = error_after(|plan| plan.actions = vec![Action::at(9, loss)]);
 
         assert!(matches!(error, InvalidPlan::ImpossibleFault { at_ms: 9, .. }), "{error}");
+    }
+
+    #[test]
+    fn reset_of_no_link_is_rejected() {
+        for links in [vec![], vec![(0, 0)]] {
+            let reset = Fault::ResetLinks { links, for_ms: 1 };
+
+            let error = error_after(|plan| plan.actions = vec![Action::at(9, reset)]);
+
+            assert!(matches!(error, InvalidPlan::ImpossibleFault { at_ms: 9, .. }), "{error}");
+        }
     }
 
     #[test]

@@ -22,6 +22,9 @@ pub const SEEDS: u64 = 24;
 /// The number of seeds after which the search may conclude that the seed makes no difference.
 const SEEDS_MIN: u64 = 4;
 
+/// The two members at the ends of a link.
+type Link = (usize, usize);
+
 /// A plan, and how well it repeats the recorded outage.
 pub struct Replan {
     pub plan: Plan,
@@ -134,17 +137,12 @@ pub fn draft(
     }
 
     for cause in &chosen {
-        let links = silent_links(cause, members);
-        let is_reset = links.iter().any(|&(one, other)| {
+        let is_reset = |&(one, other): &Link| {
             let ends = voters.get(one).zip(voters.get(other));
             ends.is_some_and(|ends| was_reset(observations, diagnosis, ends, cause.from))
-        });
-        if is_reset {
-            let fault = Fault::ResetLinks { links, for_ms: (cause.to - cause.from) / 1_000 };
-            plan.actions.push(Action::at((cause.from - from) / 1_000, fault));
-        } else {
-            plan.actions.extend(action(cause, from));
-        }
+        };
+        let faults = faults(cause, members, is_reset).into_iter();
+        plan.actions.extend(faults.map(|fault| Action::at((cause.from - from) / 1_000, fault)));
     }
     if chosen.iter().any(|cause| cause.kind == CauseKind::NoProgress) {
         warnings.push("requests timed out for an unknown reason, which is not replayed".into());
@@ -307,18 +305,6 @@ fn last_affected_voter(causes: &[Cause], voter_count: usize) -> Option<usize> {
     })
 }
 
-/// The links on which a network fault stopped all messages, in a cluster of this size.
-fn silent_links(cause: &Cause, members: usize) -> Vec<(usize, usize)> {
-    match cause.kind {
-        CauseKind::Partition | CauseKind::Silence | CauseKind::Rejected => cause.links.clone(),
-        CauseKind::Unreachable { is_refused: false } => {
-            let member = cause.members[0];
-            (0..members).filter(|other| *other != member).map(|other| (member, other)).collect()
-        }
-        _ => Vec::new(),
-    }
-}
-
 /// Whether a link that fell silent at `silent_from` lost its connections, and not just its packets.
 /// A member records a reset immediately, but waits an election timeout for a silent connection.
 ///
@@ -345,9 +331,9 @@ fn was_reset(
     })
 }
 
-/// The action that repeats a recorded fault, in a plan that begins at the wall time `from`. `None`
-/// if only its effect is known.
-fn action(cause: &Cause, from: WallMicros) -> Option<Action> {
+/// The faults that repeat a recorded one in a cluster of this size. There are none if only its
+/// effect is known.
+fn faults(cause: &Cause, members: usize, is_reset: impl Fn(&Link) -> bool) -> Vec<Fault> {
     let target = Target::Member(cause.members[0]);
     let for_ms = (cause.to - cause.from) / 1_000;
     let fault = match cause.kind {
@@ -355,7 +341,15 @@ fn action(cause: &Cause, from: WallMicros) -> Option<Action> {
             Fault::Kill { target, down_ms: for_ms }
         }
         CauseKind::Unreachable { is_refused: false } => {
-            Fault::Isolate { target, direction: Direction::Both, for_ms }
+            let member = cause.members[0];
+            let others = (0..members).filter(|other| *other != member);
+            let links: Vec<Link> = others.map(|other| (member, other)).collect();
+            // Peers that were down themselves have recorded nothing.
+            if links.iter().any(is_reset) {
+                Fault::ResetLinks { links, for_ms }
+            } else {
+                Fault::Isolate { target, direction: Direction::Both, for_ms }
+            }
         }
         CauseKind::Paused => Fault::Pause { target, for_ms },
         CauseKind::DiskStalled | CauseKind::LongSync => Fault::FsyncStall { target, for_ms },
@@ -365,17 +359,30 @@ fn action(cause: &Cause, from: WallMicros) -> Option<Action> {
         }
         CauseKind::DiskFull => Fault::NoSpace { target, slack_bytes: 0, for_ms },
         CauseKind::Partition | CauseKind::Silence | CauseKind::Rejected => {
-            let links = cause.links.iter().flat_map(|&(one, other)| [(one, other), (other, one)]);
-            Fault::CutLinks { shape: Shape::Directed, links: links.collect(), for_ms }
+            let (reset, cut): (Vec<Link>, Vec<Link>) =
+                cause.links.iter().copied().partition(is_reset);
+            let mut faults = Vec::new();
+            if !cut.is_empty() {
+                let links = cut.iter().flat_map(|&(one, other)| [(one, other), (other, one)]);
+                faults.push(Fault::CutLinks {
+                    shape: Shape::Directed,
+                    links: links.collect(),
+                    for_ms,
+                });
+            }
+            if !reset.is_empty() {
+                faults.push(Fault::ResetLinks { links: reset, for_ms });
+            }
+            return faults;
         }
         CauseKind::SlowLinks { round_trip_us } => {
             let from_ms = round_trip_us / 2 / 1_000;
             Fault::Delay { links: Vec::new(), from_ms, to_ms: from_ms + 1, for_ms }
         }
         CauseKind::ClockJump { by_ms } => Fault::ClockJump { target, by_ms },
-        CauseKind::NoProgress | CauseKind::UnreliableLinks => return None,
+        CauseKind::NoProgress | CauseKind::UnreliableLinks => return Vec::new(),
     };
-    Some(Action::at((cause.from - from) / 1_000, fault))
+    vec![fault]
 }
 
 /// The cluster as it was recorded, without faults.
@@ -645,8 +652,8 @@ mod tests {
         assert_eq!(plan.actions, replan_links(flaps(), Vec::new()).plan.actions);
     }
 
-    /// The fault that replays `cause`, if m0 recorded the loss of m1 `lost_after` its start.
-    fn replayed_fault(cause: Cause, lost_after: Micros) -> Fault {
+    /// The faults that replay `cause`, if m0 recorded the loss of m1 `lost_after` its start.
+    fn replayed_faults(cause: Cause, lost_after: Micros) -> Vec<Fault> {
         let mut observations = observations();
         observations.recordings[1].id = 8;
         let kind = line::LineKind::PeerLost { peer: "8".into() };
@@ -654,8 +661,9 @@ mod tests {
         observations.recordings[0].incarnations.push(Incarnation { lines, ..Default::default() });
 
         let diagnosis = Diagnosis { causes: vec![cause], start: START, ..diagnose(&observations) };
-        let mut plan = draft(&observations, &diagnosis, &timeline(), None).unwrap().plan;
-        plan.actions.pop().unwrap().fault
+        let plan = draft(&observations, &diagnosis, &timeline(), None).unwrap().plan;
+        // The first action installs the leader.
+        plan.actions.into_iter().skip(1).map(|action| action.fault).collect()
     }
 
     #[test]
@@ -663,8 +671,18 @@ mod tests {
         let silence = flaps().remove(0);
 
         let reset = Fault::ResetLinks { links: vec![(0, 1)], for_ms: 2_000 };
-        assert_eq!(replayed_fault(silence.clone(), SECOND / 10), reset);
-        assert_eq!(replayed_fault(silence, SECOND).class(), "cut-links");
+        assert_eq!(replayed_faults(silence.clone(), SECOND / 10), [reset]);
+        assert_eq!(replayed_faults(silence, SECOND)[0].class(), "cut-links");
+    }
+
+    #[test]
+    fn one_fault_can_reset_one_link_and_cut_another() {
+        let both = Cause { links: vec![(0, 1), (1, 2)], ..flaps().remove(0) };
+
+        let cut =
+            Fault::CutLinks { shape: Shape::Directed, links: vec![(1, 2), (2, 1)], for_ms: 2_000 };
+        let reset = Fault::ResetLinks { links: vec![(0, 1)], for_ms: 2_000 };
+        assert_eq!(replayed_faults(both, SECOND / 10), [cut, reset]);
     }
 
     #[test]
@@ -673,8 +691,8 @@ mod tests {
         let absence = Cause { kind, members: vec![1], links: Vec::new(), ..flaps().remove(0) };
 
         let reset = Fault::ResetLinks { links: vec![(1, 0), (1, 2)], for_ms: 2_000 };
-        assert_eq!(replayed_fault(absence.clone(), SECOND / 10), reset);
-        assert_eq!(replayed_fault(absence, SECOND).class(), "isolate");
+        assert_eq!(replayed_faults(absence.clone(), SECOND / 10), [reset]);
+        assert_eq!(replayed_faults(absence, SECOND)[0].class(), "isolate");
     }
 
     #[test]

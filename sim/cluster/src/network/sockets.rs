@@ -330,6 +330,7 @@ struct Connection {
     /// The two directions of the connection, indexed by `TO_CLIENT` and `TO_SERVER`.
     pipes: [Pipe; 2],
     is_reset: bool,
+    discards_writes: bool,
     is_to_peer_port: bool,
 }
 
@@ -396,6 +397,15 @@ impl SimSocket {
         1 - self.inbound
     }
 
+    /// Resets a new connection as a proxy would: the client can send its request before it learns
+    /// of the reset. Otherwise the connection would look refused, as if the server were down.
+    fn intercept(&mut self) {
+        let mut connection = lock(&self.connection);
+        connection.is_reset = true;
+        connection.discards_writes = true;
+        self.stall = Some(timer::sleep(Duration::from_millis(1)));
+    }
+
     /// Connects from the current node, without a timeout. Fails with `ConnectionRefused` if there
     /// is no listener.
     pub(crate) async fn connect(address: SocketAddr) -> io::Result<SimSocket> {
@@ -421,14 +431,17 @@ impl SimSocket {
             if let Ok(tcp) = connected {
                 let link = (tcp.local_addr()?.ip(), to.ip());
                 let connection = Arc::<Mutex<Connection>>::default();
-                lock(&connection).is_reset = with_sockets(|sockets| sockets.resets(link));
                 lock(&connection).is_to_peer_port = PEER_PORTS.contains(&to.port());
                 lock(&backlog).push_back(connection.clone());
                 with_sockets(|sockets| {
                     sockets.connections.retain(|(_, connection)| connection.strong_count() > 0);
                     sockets.connections.push((link, Arc::downgrade(&connection)));
                 });
-                return Ok(SimSocket::new(tcp, connection, TO_CLIENT));
+                let mut socket = SimSocket::new(tcp, connection, TO_CLIENT);
+                if with_sockets(|sockets| sockets.resets(link)) {
+                    socket.intercept();
+                }
+                return Ok(socket);
             }
 
             // A listener exists, so the attempt was lost in the network.
@@ -493,7 +506,10 @@ impl AsyncWrite for SimSocket {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let mut connection = lock(&this.connection);
-        let Connection { is_reset, is_to_peer_port, .. } = *connection;
+        let Connection { is_reset, discards_writes, is_to_peer_port, .. } = *connection;
+        if discards_writes {
+            return Poll::Ready(Ok(bytes.len()));
+        }
         let pipe = &mut connection.pipes[this.outbound()];
         if is_reset || pipe.has_lost_reader || pipe.is_shut_down {
             return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
