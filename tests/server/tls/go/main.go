@@ -4,9 +4,11 @@
 package main
 
 import (
+	"cmp"
 	"crypto/x509"
 	"encoding/json"
 	"encoding/pem"
+	"errors"
 	"io"
 	"log"
 	"net/url"
@@ -89,27 +91,32 @@ func identify(leaf *x509.Certificate, hosts []string) *identity {
 	return &found
 }
 
-func verify(leaf *x509.Certificate, intermediates, trusted []byte) (err error) {
-	var options x509.VerifyOptions
-	if options.Intermediates, err = pool(intermediates); err != nil {
-		return err
+// verify fails if any certificate is malformed, as etcd and crypto/tls do. It reports a parse error
+// only if there is no valid chain without that certificate, since an unused one grants nothing.
+func verify(leaf *x509.Certificate, intermediates, trusted []byte) error {
+	sent, sentErr := pool(intermediates)
+	roots, rootsErr := pool(trusted)
+	parseErr := cmp.Or(sentErr, rootsErr)
+
+	if _, err := leaf.Verify(x509.VerifyOptions{Intermediates: sent, Roots: roots}); err != nil {
+		return cmp.Or(parseErr, err)
 	}
-	if options.Roots, err = pool(trusted); err != nil {
-		return err
+	if parseErr != nil {
+		return errors.New("an unused certificate is malformed")
 	}
-	_, err = leaf.Verify(options)
-	return err
+	return nil
 }
 
-// pool fails if any certificate is malformed, as etcd and crypto/tls do.
+// pool returns the well-formed certificates, and the error of the first malformed one.
 func pool(file []byte) (*x509.CertPool, error) {
 	result := x509.NewCertPool()
+	var firstErr error
 	for block, rest := pem.Decode(file); block != nil; block, rest = pem.Decode(rest) {
-		certificate, err := x509.ParseCertificate(block.Bytes)
-		if err != nil {
-			return nil, err
+		if certificate, err := x509.ParseCertificate(block.Bytes); err != nil {
+			firstErr = cmp.Or(firstErr, err)
+		} else {
+			result.AddCert(certificate)
 		}
-		result.AddCert(certificate)
 	}
-	return result, nil
+	return result, firstErr
 }
