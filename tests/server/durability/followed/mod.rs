@@ -119,7 +119,7 @@ fn finished_migration_keeps_its_history_leases_and_users() {
             let call: Value = serde_json::from_str(line).unwrap();
             let response = post(url, &token, call["rpc"].as_str().unwrap(), &call["request"]);
             for (field, expected) in call["response"].as_object().unwrap() {
-                assert_eq!(&response[field], expected, "{field} in {line}");
+                assert_eq!(&response[field], expected, "{field} in {line}: got {response}");
             }
         }
     }
