@@ -2,6 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+
+use crate::lineage::Lineage;
 use crate::message::{ConfState, Entry, HardState, Index, Loss, NodeId, Term};
 
 /// A member's configuration. Ticks are the driver's unit of time.
@@ -34,10 +37,13 @@ pub struct Config {
     /// history with its own. As long as its log has never listed another member, a vote request
     /// then halts it with [`Violation::UnknownLeader`](crate::Violation::UnknownLeader).
     pub is_sole_founder: bool,
-    /// Seeds election timeouts and recovery nonces. Use a new value for every member and on every
-    /// restart: a repeated nonce lets a delayed response from an earlier recovery be accepted as
-    /// current.
+    /// Seeds election timeouts, recovery nonces and stamps. Use a new value for every member and on
+    /// every restart: a repeated nonce lets a delayed response from an earlier recovery be accepted
+    /// as current.
     pub seed: u64,
+    /// Encodes 64 random bits as the first entry of a leader's term, which the state machine must
+    /// apply as a no-op. If that entry is empty, two histories with equal terms look the same.
+    pub stamp_entry: fn(u64) -> Bytes,
     /// The maximum size of uncommitted entry data, beyond which the leader rejects proposals.
     pub max_uncommitted_bytes: usize,
     /// The maximum bytes of committed entries in one `Ready`. A single entry may exceed it.
@@ -46,7 +52,7 @@ pub struct Config {
 
 impl Config {
     /// Returns the default configuration for member `id`: a heartbeat on every tick, an election
-    /// timeout of 10 ticks, and PreVote and CheckQuorum enabled.
+    /// timeout of 10 ticks, PreVote and CheckQuorum enabled, and an empty first entry in each term.
     ///
     /// [`seed`](Self::seed) has no default because it must be different on every start.
     pub fn new(id: NodeId, seed: u64) -> Config {
@@ -62,6 +68,7 @@ impl Config {
             check_quorum: true,
             is_sole_founder: false,
             seed,
+            stamp_entry: |_| Bytes::new(),
             max_uncommitted_bytes: 64 << 20,
             max_ready_bytes: 1 << 20,
         }
@@ -85,6 +92,8 @@ pub struct Recovered {
     pub conf_state: ConfState,
     /// The members that have been removed, as of `applied`.
     pub removed: BTreeSet<NodeId>,
+    /// The lineage as of `applied`.
+    pub lineage: Lineage,
     /// The log begins after this index; 0 for a complete log.
     pub snapshot_index: Index,
     /// The term at `snapshot_index`.

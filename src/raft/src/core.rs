@@ -7,7 +7,9 @@ use bytes::Bytes;
 use crate::config::{Config, Recovered};
 use crate::errors::{ProposeRejected, TransferRejected};
 use crate::follower::Follower;
+use crate::fork::Continuity;
 use crate::leader::Leader;
+use crate::lineage::{Lineage, Origin};
 use crate::message::{ConfChange, ConfState, Entry, HardState, Index, Loss, NodeId, Term};
 use crate::progress::ProgressView;
 use crate::ready::{Ready, RoleKind, SoftState};
@@ -252,6 +254,16 @@ impl RaftCore {
         self.state.log.applied_to(index);
     }
 
+    /// Reports the origin of this member's history, as of the last applied entry.
+    pub fn set_origin(&mut self, origin: Origin) {
+        self.state.log.lineage.origin = Some(origin);
+    }
+
+    /// The terms and stamps of all entries up to the last, committed or not.
+    pub fn lineage(&self) -> &Lineage {
+        &self.state.log.lineage
+    }
+
     /// Reports that a connection to `peer` failed or that messages to it were dropped.
     pub fn report_unreachable(&mut self, peer: NodeId) {
         if let Role::Leader(leader) = &mut self.role {
@@ -300,31 +312,22 @@ impl RaftCore {
         self.state.log.compact(index);
     }
 
-    /// Returns whether the driver should install a verified snapshot whose last entry has this
-    /// `index` and `term`.
+    /// Returns whether the driver should install a verified snapshot with this `lineage`, whose
+    /// last entry has this `index` and `term`.
     ///
-    /// If `true`, the core stops handing out entries to apply. The driver finishes applying those
+    /// If `true`, the core hands out no more entries to apply. The driver finishes applying those
     /// it has, swaps the state machine and calls `install_snapshot`, or else calls `abort_install`.
-    /// If `false`, the driver discards the snapshot: either the log has caught up to `index`, or
-    /// this member has halted and may hold the only copy of its entries.
-    pub fn prepare_install(&mut self, index: Index, term: Term) -> bool {
-        if matches!(self.role, Role::Halted) {
-            return false;
-        }
-        if self.state.log.conflicts_with_committed(index, term) {
-            self.halt_on_conflicting_snapshot();
+    /// If `false`, the driver discards the snapshot: the log has caught up to `index`, the snapshot
+    /// belongs to another history, or this member has halted and may hold the only copy of its
+    /// entries.
+    pub fn prepare_install(&mut self, index: Index, term: Term, lineage: &Lineage) -> bool {
+        let is_forked = self.continuity(index, term, lineage) == Continuity::Forked;
+        if is_forked || matches!(self.role, Role::Halted) {
             return false;
         }
 
         self.state.is_installing = index > self.state.log.commit();
         self.state.is_installing
-    }
-
-    /// Halts this member because a snapshot contradicts its committed entries. The driver calls
-    /// this if the snapshot's contents show that, since two histories can have the same terms.
-    pub fn halt_on_conflicting_snapshot(&mut self) {
-        let violation = Violation::Diverged { other: self.leader(), commit: self.commit_index() };
-        self.transition(Transition::Halt(violation));
     }
 
     /// Stops handing out entries because the state machine is corrupt and must be replaced by a
@@ -345,18 +348,21 @@ impl RaftCore {
     /// Reports that the driver has replaced the state machine with a durable snapshot at `index`.
     /// The next write updates the on-disk log to match.
     ///
-    /// `term`, `conf_state` and the `removed` members are as of `index`. `sender_term` is the
-    /// sender's current term, read after it took the snapshot.
+    /// `term`, `lineage`, `conf_state` and the `removed` members are as of `index`. `sender_term`
+    /// is the sender's current term, read after it took the snapshot.
     pub fn install_snapshot(
         &mut self,
         index: Index,
         term: Term,
+        lineage: Lineage,
         conf_state: ConfState,
         removed: BTreeSet<NodeId>,
         sender_term: Term,
     ) {
-        if self.state.log.conflicts_with_committed(index, term) {
-            return self.halt_on_conflicting_snapshot();
+        // This member may have committed entries of another history since `prepare_install`.
+        if self.continuity(index, term, &lineage) == Continuity::Forked {
+            let violation = Violation::Diverged { other: None, commit: self.commit_index() };
+            return self.transition(Transition::Halt(violation));
         }
 
         // The snapshot may have been committed as late as the sender's term, so adopt that term as
@@ -372,7 +378,7 @@ impl RaftCore {
         }
 
         let state = &mut self.state;
-        state.log.install(index, term);
+        state.log.install(index, term, lineage);
         state.is_installing = false;
         state.conf = conf_state;
         state.removed = removed;
@@ -519,7 +525,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::message::{EntryKind, Message, Payload, RejectHint};
+    use crate::lineage::Anchor;
+    use crate::message::{EntryKind, Message, Payload, Provenance, RejectHint};
 
     /// Mostly small numbers, which are likely to match real terms and indexes, and some huge ones.
     fn small() -> impl Strategy<Value = u64> {
@@ -549,7 +556,7 @@ mod tests {
     }
 
     fn any_payload() -> impl Strategy<Value = Payload> {
-        (0..17, small(), small(), small(), any::<bool>(), any_entries()).prop_map(
+        (0..18, small(), small(), small(), any::<bool>(), any_entries()).prop_map(
             |(kind, a, b, c, flag, entries)| match kind {
                 0 => Payload::PreVote { last_index: a, last_term: b },
                 1 => Payload::PreVoteResponse { granted: flag },
@@ -576,7 +583,21 @@ mod tests {
                     last: (c, b),
                     voters: [1, 2, 3].into(),
                 },
+                16 => {
+                    let echo = Anchor { origin: None, index: a, term: b, stamp: None };
+                    Payload::Forked { echo, is_leader: flag }
+                }
                 _ => Payload::ReadIndexResponse { ctx: a, index: flag.then_some(b) },
+            },
+        )
+    }
+
+    fn any_provenance() -> impl Strategy<Value = Provenance> {
+        (small(), small(), prop::option::of(small()), any::<bool>()).prop_map(
+            |(index, term, stamp, is_sole_voter)| Provenance {
+                anchor: Anchor { origin: None, index, term, stamp },
+                stamp,
+                is_sole_voter,
             },
         )
     }
@@ -595,6 +616,7 @@ mod tests {
             check_quorum: false,
             is_sole_founder: false,
             seed: 1,
+            stamp_entry: |random| random.to_string().into(),
             max_uncommitted_bytes: 100,
             max_ready_bytes: 50,
         };
@@ -607,13 +629,14 @@ mod tests {
         let mut core = one_of_three();
         core.campaign();
         assert_eq!((core.term(), core.role()), (1, RoleKind::Candidate));
-        assert!(core.prepare_install(9, 3));
+        assert!(core.prepare_install(9, 3, &Lineage::default()));
 
-        core.install_snapshot(9, 3, core.conf_state().clone(), [].into(), /* sender_term */ 3);
+        let conf = core.conf_state().clone();
+        core.install_snapshot(9, 3, Lineage::default(), conf, [].into(), /* sender_term */ 3);
 
         // A vote for the first term arrives late and must not make this member a leader.
         let payload = Payload::VoteResponse { granted: true };
-        core.step(Message { from: 2, to: 1, term: 1, payload });
+        core.step(Message { from: 2, to: 1, term: 1, payload, provenance: None });
         assert_eq!((core.term(), core.role()), (3, RoleKind::Follower));
 
         let written = core.ready().write.and_then(|write| write.hard_state);
@@ -625,14 +648,15 @@ mod tests {
     fn leader_steps_down_when_it_installs_a_snapshot() {
         let mut core = one_of_three();
         core.campaign();
-        assert!(core.prepare_install(9, 1));
+        assert!(core.prepare_install(9, 1, &Lineage::default()));
         let seq = core.ready().write.unwrap().seq;
         core.persisted(seq);
         let payload = Payload::VoteResponse { granted: true };
-        core.step(Message { from: 2, to: 1, term: 1, payload });
+        core.step(Message { from: 2, to: 1, term: 1, payload, provenance: None });
         assert!(core.is_leader());
 
-        core.install_snapshot(9, 1, core.conf_state().clone(), [].into(), /* sender_term */ 1);
+        let conf = core.conf_state().clone();
+        core.install_snapshot(9, 1, Lineage::default(), conf, [].into(), /* sender_term */ 1);
         assert_eq!(core.role(), RoleKind::Follower);
     }
 
@@ -642,10 +666,10 @@ mod tests {
         let mut core = one_of_three();
         let entries = vec![Entry { term: 1, index: 1, kind: EntryKind::Normal, data: "x".into() }];
         let payload = Payload::Append { prev_index: 0, prev_term: 0, commit: 0, entries };
-        core.step(Message { from: 2, to: 1, term: 1, payload });
+        core.step(Message { from: 2, to: 1, term: 1, payload, provenance: None });
 
         let payload = Payload::Heartbeat { commit: 1, read_seq: 0, matched: (1, None) };
-        core.step(Message { from: 3, to: 1, term: 2, payload });
+        core.step(Message { from: 3, to: 1, term: 2, payload, provenance: None });
         assert_eq!(core.commit_index(), 0);
     }
 
@@ -653,10 +677,13 @@ mod tests {
         /// No peer message can make the core panic or violate its durability guarantees.
         #[test]
         fn no_message_causes_a_panic(
-            inputs in prop::collection::vec((1u64..4, small(), any_payload(), 0..6), 1..80),
+            inputs in prop::collection::vec(
+                (1u64..4, small(), any_payload(), prop::option::of(any_provenance()), 0..6),
+                1..80,
+            ),
         ) {
             let mut core = one_of_three();
-            for (from, term, payload, also) in inputs {
+            for (from, term, payload, provenance, also) in inputs {
                 // `also` selects a local event (0 to 2), or else gives the message the current term
                 // so that it passes the term check.
                 match also {
@@ -666,7 +693,7 @@ mod tests {
                     _ => {}
                 }
                 let term = if also > 2 { core.term() } else { term };
-                core.step(Message { from, to: 1, term, payload });
+                core.step(Message { from, to: 1, term, payload, provenance });
                 while core.has_ready() {
                     let ready = core.ready();
                     if let Some(write) = ready.write {

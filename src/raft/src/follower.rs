@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::errors::ProposeRejected;
+use crate::lineage::Stamp;
 use crate::log::Appended;
 use crate::message::{Entry, EntryId, Index, Message, NodeId, Payload, RejectHint, Term};
 use crate::ready::SnapshotOffer;
@@ -36,20 +37,26 @@ impl Follower {
     }
 
     /// Handles a message. An append, heartbeat or snapshot offer is from this follower's leader,
-    /// which `RaftCore::accept_leader` has checked.
+    /// which `RaftCore::accept_leader` has checked, and contradicts no committed entry.
     pub(crate) fn step(&mut self, state: &mut State, message: Message) -> Transition {
         let from = message.from;
+        let stamp = message.stamp();
         let is_from_leader = self.leader == Some(from) && message.term == state.term();
 
         let result = match message.payload {
             Payload::Append { prev_index, prev_term, commit, entries } => {
                 let prev = EntryId { term: prev_term, index: prev_index };
-                handle_append(state, from, prev, commit, entries)
+                handle_append(state, from, prev, stamp, commit, entries);
+                Ok(())
             }
             Payload::Heartbeat { commit, read_seq, matched } => {
-                handle_heartbeat(state, from, commit, read_seq, matched)
+                handle_heartbeat(state, from, commit, read_seq, matched, stamp)
             }
-            Payload::Snapshot { index, term, .. } => handle_snapshot(state, from, index, term),
+            Payload::Snapshot { index, term, .. } => {
+                let has_lineage = message.provenance.is_some();
+                handle_snapshot(state, SnapshotOffer { from, index, term, has_lineage }, stamp);
+                Ok(())
+            }
             Payload::ReadIndexResponse { ctx, index } => {
                 self.finish_read(state, ctx, index);
                 Ok(())
@@ -60,7 +67,7 @@ impl Follower {
             }
             // The leader lacks an entry that this member has committed.
             Payload::BeyondLog { index } if is_from_leader && index <= state.log.commit() => {
-                Err(divergence(state, from))
+                Err(Violation::Diverged { other: Some(from), commit: state.log.commit() })
             }
             _ => Ok(()),
         };
@@ -172,26 +179,28 @@ fn handle_append(
     state: &mut State,
     leader: NodeId,
     prev: EntryId,
+    prev_stamp: Option<Stamp>,
     commit: Index,
     entries: Vec<Entry>,
-) -> Result<(), Violation> {
-    match state.log.try_append(prev.index, prev.term, entries) {
+) {
+    match state.log.try_append(prev.index, prev.term, prev_stamp, entries) {
         Appended::Matched(last) => {
             // Entries after `last` may be left over from another leader, so do not commit them.
             state.log.commit_to(commit.min(last));
             acknowledge(state, leader, last);
         }
         Appended::Rejected => {
-            let (index, term) = state.log.find_conflict_by_term(prev.index, prev.term);
+            // If only the stamp differs, no entry of that term matches.
+            let is_other_stamp = state.log.term(prev.index) == Some(prev.term);
+            let term_max = prev.term.saturating_sub(is_other_stamp.into());
+            let (index, term) = state.log.find_conflict_by_term(prev.index, term_max);
             assert!(index <= prev.index, "hint {index} after the rejected {}", prev.index);
             let term = term.expect("only an append after the commit index is rejected");
 
             let reject = Some(RejectHint { index, term });
             state.send(leader, Payload::AppendResponse { index: prev.index, reject });
         }
-        Appended::Diverged => return Err(divergence(state, leader)),
     }
-    Ok(())
 }
 
 /// Acknowledges the log up to `index`. This promises durability, so it waits for the disk.
@@ -202,25 +211,23 @@ fn acknowledge(state: &mut State, leader: NodeId, index: Index) {
 }
 
 /// Handles a heartbeat. `matched` is the last entry that this member has acknowledged to the
-/// leader, with its term if the leader knows it.
+/// leader, with its term and `stamp` if the leader knows them.
 fn handle_heartbeat(
     state: &mut State,
     leader: NodeId,
     commit: Index,
     read_seq: u64,
     matched: (Index, Option<Term>),
+    stamp: Option<Stamp>,
 ) -> Result<(), Violation> {
     let (matched_index, matched_term) = matched;
-    if matched_term.is_some_and(|term| state.log.conflicts_with_committed(matched_index, term)) {
-        return Err(divergence(state, leader));
-    }
 
     // If the log is missing an entry we acknowledged, the disk has lost data, perhaps by being
     // restored from an older copy. `commit` is evidence too, because the leader caps it at the
     // acknowledged index.
     let acknowledged = matched_index.max(commit);
-    let terms = matched_term.zip(state.log.term(matched_index));
-    let is_replaced = terms.is_some_and(|(matched, own)| matched != own);
+    let is_replaced = state.log.term(matched_index).is_some()
+        && matched_term.is_some_and(|term| !state.log.has(matched_index, term, stamp));
     if acknowledged > state.log.last_index() || is_replaced {
         state.handle_lost_entry(leader, acknowledged, matched_term)?;
     } else if matched_term.is_some() {
@@ -234,29 +241,14 @@ fn handle_heartbeat(
 }
 
 /// Passes the leader's snapshot offer to the driver, unless the log already covers it.
-fn handle_snapshot(
-    state: &mut State,
-    leader: NodeId,
-    index: Index,
-    term: Term,
-) -> Result<(), Violation> {
-    if state.log.conflicts_with_committed(index, term) {
-        return Err(divergence(state, leader));
-    }
-
-    if index <= state.log.commit() || state.log.term(index) == Some(term) {
+fn handle_snapshot(state: &mut State, offer: SnapshotOffer, stamp: Option<Stamp>) {
+    if offer.index <= state.log.commit() || state.log.has(offer.index, offer.term, stamp) {
         // The log already has this entry. A snapshot is committed, so the matching entry is too.
-        state.log.commit_to(index);
-        acknowledge(state, leader, state.log.commit());
+        state.log.commit_to(offer.index);
+        acknowledge(state, offer.from, state.log.commit());
     } else {
-        state.output.snapshot_offer = Some(SnapshotOffer { from: leader, index, term });
+        state.output.snapshot_offer = Some(offer);
     }
-    Ok(())
-}
-
-/// The violation for a leader whose log conflicts with locally committed entries.
-fn divergence(state: &State, leader: NodeId) -> Violation {
-    Violation::Diverged { other: Some(leader), commit: state.log.commit() }
 }
 
 /// Schedules this member's turn to replace a leader that appears to be down.

@@ -11,8 +11,8 @@ use goldenscript::Context;
 use crate::message::{
     ConfChange, ConfState, Entry, EntryKind, HardState, Index, Loss, Message, NodeId, Payload, Term,
 };
-use crate::ready::Write;
-use crate::{Config, RaftCore, Recovered, Violation};
+use crate::ready::{SnapshotOffer, Write};
+use crate::{Config, Lineage, Origin, RaftCore, Recovered, Violation};
 
 #[derive(goldenscript::Command)]
 enum Command {
@@ -25,8 +25,8 @@ enum Command {
         joiners: u64,
         #[arg(key)]
         uncommitted: Option<usize>,
-        /// Any of `pre_vote`, `check_quorum`, `initial_advance`, `sole_founder` and
-        /// `one_entry_per_append`.
+        /// Any of `pre_vote`, `check_quorum`, `initial_advance`, `sole_founder`,
+        /// `one_entry_per_append` and `stamps`, which begins each term with a random entry.
         #[arg(optional)]
         flags: Vec<String>,
     },
@@ -42,6 +42,14 @@ enum Command {
     Revert(NodeId),
     /// Silently erases a stopped node's log, term and vote.
     Wipe(NodeId),
+    /// Makes a stopped node the only voter, in a new term, as `--force-new-cluster` does.
+    Force(NodeId),
+    /// Makes a node behave like a version without stamps: it neither sends nor reads them.
+    Unstamped(NodeId),
+    /// Sets a running node's origin, such as `unstamped` or `founded-a`.
+    Origin(NodeId, String),
+    /// Turns a stopped node's committed entries into a snapshot that has no lineage.
+    Forget(NodeId),
     /// Prints one line for each node.
     State,
     /// Completes a node's oldest pending write and sends its messages.
@@ -90,6 +98,7 @@ struct Node {
     writes: VecDeque<Write>,
     /// The committed entries that a slow node has not applied yet. `None` if it is not slow.
     unapplied: Option<Vec<Entry>>,
+    is_unstamped: bool,
 }
 
 #[derive(Default)]
@@ -99,6 +108,8 @@ struct Group {
     held: Vec<Message>,
     flags: Vec<String>,
     uncommitted: Option<usize>,
+    /// The number of times that any node has started.
+    starts: u64,
     out: String,
 }
 
@@ -116,7 +127,7 @@ fn entries_text(entries: &[Entry]) -> String {
 }
 
 fn message_text(message: &Message) -> String {
-    let Message { from, to, term, payload } = message;
+    let Message { from, to, term, payload, .. } = message;
     let payload = match payload {
         Payload::Append { prev_index, prev_term, commit, entries } => {
             let entries = entries_text(entries);
@@ -131,6 +142,9 @@ fn message_text(message: &Message) -> String {
         }
         Payload::ReadIndexResponse { ctx, index } => {
             format!("ReadIndexResponse {{ ctx: {ctx}, index: {} }}", index.unwrap_or(0))
+        }
+        Payload::Forked { echo, is_leader } => {
+            format!("Forked from {}/{} leader {is_leader}", echo.index, echo.term)
         }
         // Omit the nonce, which is random.
         Payload::Recover { loss, .. } => format!("Recover from loss {loss:?}"),
@@ -147,6 +161,11 @@ fn violation_text(violation: Violation) -> String {
         }
         other => format!("{other:?}"),
     }
+}
+
+/// A short stamp entry, which keeps the scripts readable.
+fn stamp_entry(random: u64) -> Bytes {
+    Bytes::from(format!("#{:04x}", random as u16))
 }
 
 fn conf_change(text: &str) -> ConfChange {
@@ -183,7 +202,9 @@ impl Group {
 
     /// Returns a node's core, starting the node if it is down.
     fn core(&mut self, id: NodeId) -> &mut RaftCore {
+        self.starts += u64::from(self.node(id).core.is_none());
         let flag = |name: &str| self.flags.iter().any(|flag| flag == name);
+        let has_stamps = flag("stamps") && !self.nodes[&id].is_unstamped;
         let config = Config {
             id,
             election_ticks: 10,
@@ -195,7 +216,8 @@ impl Group {
             initial_tick_advance: flag("initial_advance"),
             check_quorum: flag("check_quorum"),
             is_sole_founder: flag("sole_founder") && id == 1,
-            seed: 7,
+            seed: if has_stamps { self.starts } else { 7 },
+            stamp_entry: if has_stamps { stamp_entry } else { |_| Bytes::new() },
             max_uncommitted_bytes: self.uncommitted.unwrap_or(1 << 20),
             max_ready_bytes: 1 << 20,
         };
@@ -241,7 +263,10 @@ impl Group {
                 self.say(&format!("{id} read {} at {:?}", read.ctx, read.index));
             }
             if let Some(offer) = ready.snapshot {
-                self.say(&format!("{id} is offered {offer:?}"));
+                let SnapshotOffer { from, index, term, .. } = offer;
+                let offer =
+                    format!("SnapshotOffer {{ from: {from}, index: {index}, term: {term} }}");
+                self.say(&format!("{id} is offered {offer}"));
             }
             for violation in ready.violations {
                 self.say(&format!("{id} finds {}", violation_text(violation)));
@@ -277,14 +302,17 @@ impl Group {
         let conf = sender.conf_state().clone();
         let removed = sender.removed().clone();
         let sender_term = sender.term();
+        let lineage = sender.lineage().clone();
 
-        if self.prepare_install(id, index, term) {
-            self.call(id, |core| core.install_snapshot(index, term, conf, removed, sender_term));
+        if self.prepare_install(id, index, term, &lineage) {
+            self.call(id, |core| {
+                core.install_snapshot(index, term, lineage, conf, removed, sender_term)
+            });
         }
     }
 
-    fn prepare_install(&mut self, id: NodeId, index: Index, term: Term) -> bool {
-        let is_accepted = self.core(id).prepare_install(index, term);
+    fn prepare_install(&mut self, id: NodeId, index: Index, term: Term, lineage: &Lineage) -> bool {
+        let is_accepted = self.core(id).prepare_install(index, term, lineage);
         if !is_accepted {
             self.say(&format!("{id} discards the snapshot"));
             self.call(id, |_| {});
@@ -334,7 +362,10 @@ impl Group {
         any
     }
 
-    fn receive(&mut self, message: Message) {
+    fn receive(&mut self, mut message: Message) {
+        if self.nodes[&message.from].is_unstamped || self.nodes[&message.to].is_unstamped {
+            message.provenance = None;
+        }
         if self.nodes[&message.to].core.is_some() {
             self.call(message.to, |core| core.step(message));
         }
@@ -376,6 +407,31 @@ impl Group {
         let Entry { term, index, .. } = *durable.entries.last().expect("an entry to lose");
         durable.entries.retain(|entry| entry.index <= after);
         durable.loss = Loss::Entries { term, index };
+    }
+
+    fn force(&mut self, id: NodeId) {
+        let durable = &mut self.node(id).durable;
+        let term = durable.hard_state.term + 1;
+        let mut added = vec![(EntryKind::Normal, Bytes::from("#forced"))];
+        for other in durable.conf_state.members().filter(|other| *other != id) {
+            added.push((EntryKind::ConfChange, format!("remove={other}").into()));
+        }
+
+        let mut index = durable.entries.last().map_or(0, |last| last.index);
+        for (kind, data) in added {
+            index += 1;
+            durable.entries.push(Entry { term, index, kind, data });
+        }
+        durable.hard_state = HardState { term, vote: None, commit: index };
+    }
+
+    fn forget(&mut self, id: NodeId) {
+        let durable = &mut self.node(id).durable;
+        let commit = durable.hard_state.commit;
+        durable.snapshot_term = durable.entries[commit as usize - 1].term;
+        durable.snapshot_index = commit;
+        durable.applied = commit;
+        durable.entries.retain(|entry| entry.index >= commit);
     }
 
     fn state(&mut self) {
@@ -444,6 +500,13 @@ impl goldenscript::Runner for Group {
             Command::Save(id) => self.node(id).saved = self.node(id).durable.clone(),
             Command::Revert(id) => self.node(id).durable = self.node(id).saved.clone(),
             Command::Wipe(id) => self.set_log(id, 0, &[]),
+            Command::Force(id) => self.force(id),
+            Command::Unstamped(id) => self.node(id).is_unstamped = true,
+            Command::Origin(id, ref origin) => {
+                let origin: Origin = origin.parse()?;
+                self.core(id).set_origin(origin);
+            }
+            Command::Forget(id) => self.forget(id),
             Command::State => self.state(),
             Command::Sync(id) => {
                 if !self.sync(id) {
@@ -462,7 +525,9 @@ impl goldenscript::Runner for Group {
                 std::mem::take(&mut self.held).into_iter().for_each(|held| self.receive(held));
             }
             Command::Fetch(id, sender) => self.fetch(id, sender),
-            Command::Prepare(id, index, term) => _ = self.prepare_install(id, index, term),
+            Command::Prepare(id, index, term) => {
+                _ = self.prepare_install(id, index, term, &Lineage::default())
+            }
             Command::Slow(id) => self.node(id).unapplied = Some(Vec::new()),
             Command::Apply(id, count) => {
                 let unapplied = self.node(id).unapplied.as_mut().expect("a slow node");
@@ -500,8 +565,11 @@ impl goldenscript::Runner for Group {
             Command::Compact(id, index) => self.call(id, |core| core.compact(index)),
             Command::Install(id, index, term) => {
                 let conf = self.node(1).durable.conf_state.clone();
-                if self.prepare_install(id, index, term) {
-                    self.call(id, |core| core.install_snapshot(index, term, conf, [].into(), term));
+                let lineage = Lineage::default();
+                if self.prepare_install(id, index, term, &lineage) {
+                    self.call(id, |core| {
+                        core.install_snapshot(index, term, lineage, conf, [].into(), term)
+                    });
                 }
             }
             Command::Timeout(id, member, ms) => {

@@ -64,7 +64,9 @@ mod election_restriction;
 mod election_timer;
 mod errors;
 mod follower;
+mod fork;
 mod leader;
+mod lineage;
 mod log;
 mod message;
 mod progress;
@@ -87,9 +89,11 @@ mod golden;
 pub use self::core::RaftCore;
 pub use config::{Config, Recovered};
 pub use errors::{ProposeRejected, TransferRejected};
+pub use fork::Continuity;
+pub use lineage::{Anchor, Lineage, Origin, Stamp, TermStart, stamp_of};
 pub use message::{
     ConfChange, ConfState, Entry, EntryKind, HardState, Index, Loss, Message, NodeId, Payload,
-    RejectHint, Term,
+    Provenance, RejectHint, Term,
 };
 pub use progress::{ProgressState, ProgressView};
 pub use quorum::majority;

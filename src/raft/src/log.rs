@@ -25,17 +25,16 @@
 use std::collections::VecDeque;
 use std::ops::RangeBounds;
 
-use crate::message::{Entry, EntryKind, Index, Term};
+use crate::lineage::{Anchor, Lineage, Stamp, TermStart, stamps_differ};
+use crate::message::{Entry, EntryKind, Index, Payload, Term};
 
 /// The result of an append from a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Appended {
     /// The log matches the leader's up to this index.
     Matched(Index),
-    /// This log has no entry with the leader's `prev_term` at the leader's `prev_index`.
+    /// This log lacks the entry that the leader's entries follow.
     Rejected,
-    /// The message conflicts with locally committed entries. A correct leader never causes this.
-    Diverged,
 }
 
 /// A write that was handed to the driver, and is not yet reported as durable.
@@ -57,6 +56,8 @@ pub(crate) struct Log {
     snapshot_index: Index,
     snapshot_term: Term,
     entries: VecDeque<Entry>,
+    /// The terms and stamps up to the last entry.
+    pub(crate) lineage: Lineage,
     /// The sum of the sizes of `entries`.
     size_bytes: usize,
     /// The part of `size_bytes` that belongs to the entries after `applied`.
@@ -81,19 +82,22 @@ impl Log {
     /// snapshot covers are dropped.
     ///
     /// A crash just after installing a snapshot can leave older entries on disk. If the entry at
-    /// the snapshot index has a different term, the entries after it belong to a conflicting
+    /// the snapshot index has another term or stamp, the entries after it belong to a conflicting
     /// history and are dropped too. In that case, or if the on-disk log ends before the snapshot,
     /// the first write resets the on-disk log.
     pub(crate) fn new(
         snapshot_index: Index,
         snapshot_term: Term,
+        lineage: Lineage,
         entries: Vec<Entry>,
         commit: Index,
         applied: Index,
     ) -> Log {
-        let conflict = entries
-            .iter()
-            .any(|entry| entry.index == snapshot_index && entry.term != snapshot_term);
+        let stamp_on_disk = Lineage::of_entries(&entries).stamp_at(snapshot_index);
+        let is_other_stamp = stamps_differ(stamp_on_disk, lineage.stamp_at(snapshot_index));
+        let conflict = entries.iter().any(|entry| {
+            entry.index == snapshot_index && (entry.term != snapshot_term || is_other_stamp)
+        });
         let is_behind_snapshot = entries.last().map_or(0, |last| last.index) < snapshot_index;
 
         let mut kept = VecDeque::with_capacity(entries.len());
@@ -111,6 +115,7 @@ impl Log {
             size_bytes: kept.iter().map(Entry::size_bytes).sum(),
             unapplied_bytes: 0,
             entries: kept,
+            lineage: Lineage::default(),
             commit: 0,
             dispatched: applied,
             applied,
@@ -129,12 +134,24 @@ impl Log {
         log.persisted = last;
         log.unwritten = last + 1;
         log.unapplied_bytes = log.bytes_between(applied, last);
+        log.adopt_lineage(lineage);
 
         for position in 0..log.entries.len() {
             let Entry { index, kind, .. } = log.entries[position];
             log.track_conf_change(index, kind);
         }
         log
+    }
+
+    /// Takes the lineage up to the snapshot from `lineage`, and the rest from the entries.
+    fn adopt_lineage(&mut self, mut lineage: Lineage) {
+        lineage.end_at(self.snapshot_index, self.snapshot_term);
+        let mut previous_term = self.snapshot_term;
+        for entry in &self.entries {
+            lineage.record(previous_term, entry);
+            previous_term = entry.term;
+        }
+        self.lineage = lineage;
     }
 
     /// Asserts the index ordering documented on [`Log`], which holds for any input.
@@ -239,17 +256,66 @@ impl Log {
         (found, self.term(found))
     }
 
-    /// Whether an entry with `term` at `index` conflicts with the committed log.
-    pub(crate) fn conflicts_with_committed(&self, index: Index, term: Term) -> bool {
-        if index > self.commit {
-            // Terms never decrease, so no later entry has a lower term than a committed one.
-            return self.term(self.commit).is_some_and(|committed| term < committed);
+    /// Whether the in-memory log has this entry. An unknown stamp matches any.
+    pub(crate) fn has(&self, index: Index, term: Term, stamp: Option<Stamp>) -> bool {
+        self.term(index) == Some(term) && !stamps_differ(self.lineage.stamp_at(index), stamp)
+    }
+
+    /// Names the last committed entry.
+    pub(crate) fn anchor(&self) -> Anchor {
+        let term = self.term(self.commit).expect("the commit index is never compacted");
+        self.lineage.anchor(self.commit, term)
+    }
+
+    /// Whether no log can contain both `other` and the committed entries.
+    pub(crate) fn contradicts(&self, other: Anchor) -> bool {
+        self.contradicts_up_to(self.anchor(), other)
+    }
+
+    /// Whether `other` is known not to be part of the log, committed or not.
+    pub(crate) fn lacks(&self, other: Anchor) -> bool {
+        let last = self.lineage.anchor(self.last_index(), self.last_term());
+        other.index > last.index || self.contradicts_up_to(last, other)
+    }
+
+    fn contradicts_up_to(&self, own: Anchor, other: Anchor) -> bool {
+        // The lineage may lack its beginning, in which case the entries still show their terms.
+        let is_other_term = other.index <= own.index
+            && match self.term(other.index) {
+                Some(term) => term != other.term,
+                None => other.term > self.snapshot_term,
+            };
+        is_other_term || self.lineage.contradicts(own, other)
+    }
+
+    /// Whether `anchor` is known to name a committed entry of this log.
+    pub(crate) fn has_committed(&self, anchor: Anchor) -> bool {
+        let is_known =
+            self.term(anchor.index).is_some() || self.lineage.term_at(anchor.index).is_some();
+        is_known && anchor.index <= self.commit && !self.contradicts(anchor)
+    }
+
+    /// Whether a leader's message names or carries an entry that contradicts the committed ones.
+    /// `stamp` is that of the named entry.
+    pub(crate) fn is_contradicted_by(&self, payload: &Payload, stamp: Option<Stamp>) -> bool {
+        let (index, term, entries) = match *payload {
+            Payload::Append { prev_index, prev_term, ref entries, .. } => {
+                (prev_index, prev_term, &entries[..])
+            }
+            Payload::Heartbeat { matched: (index, Some(term)), .. }
+            | Payload::Snapshot { index, term, .. } => (index, term, &[][..]),
+            _ => return false,
+        };
+
+        let own = self.anchor();
+        let mut named = Anchor { origin: None, index, term, stamp };
+        if self.contradicts_up_to(own, named) {
+            return true;
         }
-        match self.term(index) {
-            Some(own) => own != term,
-            // The entry is compacted. Terms never decrease, so its term was at most the snapshot's.
-            None => term > self.snapshot_term,
-        }
+        entries.iter().any(|entry| {
+            named = next_name(named, entry);
+            self.contradicts_up_to(own, named)
+        })
     }
 
     /// Appends an entry, which must directly follow the last one.
@@ -262,44 +328,45 @@ impl Log {
         let Entry { index, kind, .. } = entry;
         self.size_bytes += entry.size_bytes();
         self.unapplied_bytes += entry.size_bytes();
+        self.lineage.record(last_term, &entry);
         self.entries.push_back(entry);
         self.track_conf_change(index, kind);
     }
 
-    /// Appends entries from a leader whose log has `prev_term` at `prev_index`.
+    /// Appends entries from a leader whose log has `prev_term` and `prev_stamp` at `prev_index`.
     ///
-    /// `entries` must be contiguous from `prev_index + 1`. Only a conflict truncates the log, so a
-    /// delayed or duplicate message removes nothing.
+    /// `entries` must be contiguous from `prev_index + 1`, and contradict no committed entry. Only
+    /// a conflict truncates the log, so a delayed or duplicate message removes nothing.
     pub(crate) fn try_append(
         &mut self,
         prev_index: Index,
         prev_term: Term,
+        prev_stamp: Option<Stamp>,
         entries: Vec<Entry>,
     ) -> Appended {
         let last_sent = prev_index + entries.len() as u64;
-        if self.conflicts_with_committed(prev_index, prev_term)
-            || entries.iter().any(|entry| self.conflicts_with_committed(entry.index, entry.term))
-        {
-            return Appended::Diverged;
-        }
         if last_sent <= self.commit {
             // Committed entries match the leader's, even those whose terms were compacted away.
             return Appended::Matched(self.commit);
         }
 
-        // Below the commit index, `conflicts_with_committed` has already checked `prev_index`,
-        // which may be compacted.
-        if prev_index >= self.commit && self.term(prev_index) != Some(prev_term) {
+        // Below the commit index, `is_contradicted_by` has already checked `prev_index`, which may
+        // be compacted.
+        if prev_index >= self.commit && !self.has(prev_index, prev_term, prev_stamp) {
             return Appended::Rejected;
         }
 
         // Skip the entries we already have, and replace the tail from the first conflict.
-        let skipped = self.commit.saturating_sub(prev_index) as usize;
-        for entry in entries.into_iter().skip(skipped) {
-            match self.term(entry.index) {
-                Some(term) if term == entry.term => continue,
-                Some(_) => self.truncate_from(entry.index),
-                None => {}
+        let commit = self.commit;
+        let mut named =
+            Anchor { origin: None, index: prev_index, term: prev_term, stamp: prev_stamp };
+        for entry in entries {
+            named = next_name(named, &entry);
+            if entry.index <= commit || self.has(named.index, named.term, named.stamp) {
+                continue;
+            }
+            if entry.index <= self.last_index() {
+                self.truncate_from(entry.index);
             }
             self.push(entry);
         }
@@ -315,6 +382,7 @@ impl Log {
 
         self.unapplied_bytes -= self.bytes_between(index - 1, self.last_index());
         self.remove((index - self.first_index()) as usize..);
+        self.lineage.end_at(self.last_index(), self.last_term());
         self.unwritten = self.unwritten.min(index);
         self.invalidate_writes_after(index - 1);
         while self.conf_changes.back().is_some_and(|change| *change >= index) {
@@ -482,10 +550,10 @@ impl Log {
     }
 
     /// Moves the log's start to a durable snapshot at `index` that the state machine has loaded.
-    pub(crate) fn install(&mut self, index: Index, term: Term) {
+    pub(crate) fn install(&mut self, index: Index, term: Term, lineage: Lineage) {
         let dispatched = self.dispatched;
         assert!(index >= dispatched, "snapshot {index} is below dispatched index {dispatched}");
-        let matches = self.term(index) == Some(term);
+        let matches = self.has(index, term, lineage.stamp_at(index));
         assert!(
             matches || index > self.commit,
             "snapshot {index} of term {term} contradicts what is committed up to {}",
@@ -500,6 +568,7 @@ impl Log {
         }
         self.snapshot_index = index;
         self.snapshot_term = term;
+        self.adopt_lineage(lineage);
 
         // Keep the on-disk log only if it matches and reaches the snapshot. Otherwise, reset it and
         // rewrite the remaining entries.
@@ -521,6 +590,12 @@ impl Log {
     }
 }
 
+/// Names `entry`, which directly follows the entry `previous` in a leader's log.
+fn next_name(previous: Anchor, entry: &Entry) -> Anchor {
+    let stamp = TermStart::of(previous.term, entry).map(|start| start.stamp).or(previous.stamp);
+    Anchor { index: entry.index, term: entry.term, stamp, ..previous }
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
@@ -534,13 +609,13 @@ mod tests {
 
     #[test]
     fn write_from_before_a_snapshot_does_not_make_later_entries_durable() {
-        let mut log = Log::new(0, 0, Vec::new(), 0, 0);
+        let mut log = Log::new(0, 0, Lineage::default(), Vec::new(), 0, 0);
         log.push(entry(1, 1));
         log.push(entry(2, 1));
         log.start_write(1);
 
         // The snapshot conflicts with the log, so the entry 2 in write 1 is obsolete.
-        log.install(1, 2);
+        log.install(1, 2, Lineage::default());
         log.push(entry(2, 2));
         log.finish_writes(1);
         assert_eq!(log.persisted(), 1);
@@ -609,7 +684,7 @@ mod tests {
         fn persisted_index_never_exceeds_durable_prefix(
             ops in prop::collection::vec(any_op(), 1..60),
         ) {
-            let mut log = Log::new(0, 0, Vec::new(), 0, 0);
+            let mut log = Log::new(0, 0, Lineage::default(), Vec::new(), 0, 0);
             let mut model = Model::default();
             let mut term = 1;
             let mut written = 0;
@@ -624,7 +699,7 @@ mod tests {
                         let terms = vec![term; count];
                         let first = prev as u64 + 1;
                         let entries = (first..).take(count).map(|i| entry(i, term)).collect();
-                        let appended = log.try_append(prev as u64, prev_term, entries);
+                        let appended = log.try_append(prev as u64, prev_term, None, entries);
                         prop_assert_eq!(appended, Appended::Matched((prev + count) as u64));
                         model.append(prev, &terms);
                     }
@@ -663,7 +738,7 @@ mod tests {
             let first = snapshot + 1;
             let entries: Vec<Entry> =
                 (first..).zip(&terms).map(|(index, term)| entry(index, *term)).collect();
-            let log = Log::new(snapshot, 0, entries, 0, snapshot);
+            let log = Log::new(snapshot, 0, Lineage::default(), entries, 0, snapshot);
             let mut walk = index.min(log.last_index());
             while walk > snapshot && log.term(walk).is_some_and(|known| known > term) {
                 walk -= 1;

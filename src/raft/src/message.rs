@@ -5,6 +5,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use crate::lineage::{Anchor, Stamp};
+
 /// A member ID. It is never 0, which the wire and disk formats use for "none".
 pub type NodeId = u64;
 
@@ -25,7 +27,7 @@ pub(crate) struct EntryId {
 /// The kind of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum EntryKind {
-    /// A state machine command. The first entry of a leader's term has empty data.
+    /// A state machine command, or the first entry of a leader's term (see `Config::stamp_entry`).
     Normal,
     /// A membership change, which takes effect when applied.
     ConfChange,
@@ -164,6 +166,27 @@ pub struct Message {
     pub term: Term,
     /// The message body.
     pub payload: Payload,
+    /// `None` if the sender's version has no stamps.
+    pub provenance: Option<Provenance>,
+}
+
+/// Which history a message belongs to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Provenance {
+    /// The sender's last committed entry, read together with the message's term.
+    pub anchor: Anchor,
+    /// The stamp of the entry that an `Append` follows, or that `Committed`, `Heartbeat` or
+    /// `Snapshot` names. `None` if it is unknown.
+    pub stamp: Option<Stamp>,
+    /// Whether the sender is the only voter in its configuration.
+    pub is_sole_voter: bool,
+}
+
+impl Message {
+    /// The stamp of the entry that the payload names, if the sender knows it.
+    pub(crate) fn stamp(&self) -> Option<Stamp> {
+        self.provenance?.stamp
+    }
 }
 
 /// Formats the term and payload on one line. Entry data is omitted, since it holds user values.
@@ -246,7 +269,12 @@ pub enum Payload {
     Halted { last_index: Index },
     /// Tells a follower that the `index` it acknowledged is beyond the end of the leader's log, so
     /// their logs have diverged. An `Append` can't show that, because it may be partial or late.
+    /// A follower that sends anchors gets `Forked` instead.
     BeyondLog { index: Index },
+    /// Answers a message whose anchor, `echo`, belongs to another history. `is_leader` says that
+    /// the sender leads a configuration that lists the receiver. It changes no term, and has no
+    /// response.
+    Forked { echo: Anchor, is_leader: bool },
     /// Echoes the heartbeat's ReadIndex round, so that a late response never confirms a newer read.
     HeartbeatResponse { read_seq: u64 },
     /// Proposals forwarded from a follower to the leader. There is no response. If the network
@@ -268,5 +296,16 @@ impl Payload {
     /// Whether the sender claims to lead its term, so that the receiver becomes its follower.
     pub(crate) fn asserts_leadership(&self) -> bool {
         matches!(self, Self::Append { .. } | Self::Heartbeat { .. } | Self::Snapshot { .. })
+    }
+
+    /// The index of the entry whose stamp travels in `Provenance::stamp`.
+    pub(crate) fn named_index(&self) -> Option<Index> {
+        match *self {
+            Self::Append { prev_index: index, .. }
+            | Self::Committed { index, .. }
+            | Self::Heartbeat { matched: (index, _), .. }
+            | Self::Snapshot { index, .. } => Some(index),
+            _ => None,
+        }
     }
 }

@@ -43,7 +43,7 @@ pub struct ReadState {
 /// The driver fetches a snapshot at `index` or later from `from`, verifies it, and calls
 /// `RaftCore::prepare_install`. If that returns `true`, the driver swaps the state machine and
 /// calls `install_snapshot`; no entries are handed out in the meantime. If it returns `false`, the
-/// log has already caught up or the member has halted, and the driver discards the snapshot.
+/// snapshot is not needed or not usable, and the driver discards it.
 ///
 /// The leader repeats the offer every election timeout until the transfer is reported as finished,
 /// so a driver that is already fetching from `from` should ignore it.
@@ -55,6 +55,8 @@ pub struct SnapshotOffer {
     pub index: Index,
     /// The term at that index.
     pub term: Term,
+    /// Whether the leader's version has stamps, so that its snapshot can have a lineage.
+    pub has_lineage: bool,
 }
 
 /// Data that must become durable together.

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::config::{Config, Recovered};
 use crate::election_restriction::Voter;
 use crate::election_timer::ElectionTimer;
+use crate::lineage::{Anchor, Stamp};
 use crate::log::Log;
 use crate::message::{
-    ConfState, HardState, Index, Loss, Message, NodeId, Payload, PreVoteRequest, Term,
+    ConfState, HardState, Index, Loss, Message, NodeId, Payload, PreVoteRequest, Provenance, Term,
 };
 use crate::random::SplitMix;
 use crate::ready::{ReadState, SnapshotOffer};
@@ -31,6 +32,8 @@ pub(crate) struct State {
     pub(crate) conf: ConfState,
     /// The members that applied changes have removed.
     pub(crate) removed: BTreeSet<NodeId>,
+    /// The last anchor of each peer that is known to hold another history.
+    pub(crate) forked_peers: BTreeMap<NodeId, Anchor>,
     /// Whether the driver is replacing the state machine, so that no entry may be applied.
     pub(crate) is_installing: bool,
     pub(crate) recovery: Recovery,
@@ -111,6 +114,7 @@ impl State {
         let log = Log::new(
             recovered.snapshot_index,
             recovered.snapshot_term,
+            recovered.lineage,
             recovered.entries,
             hard.commit,
             recovered.applied,
@@ -127,6 +131,7 @@ impl State {
             log,
             conf: recovered.conf_state,
             removed: recovered.removed,
+            forked_peers: BTreeMap::new(),
             is_installing: false,
             recovery,
             ticks: 0,
@@ -209,7 +214,8 @@ impl State {
         let pre_vote = matches!(payload, Payload::PreVote { .. } | Payload::PreVoteResponse { .. });
         assert!(term == self.term || pre_vote, "{payload:?} of term {term} in {}", self.term);
 
-        self.output.messages.push(Message { from: self.id(), to, term, payload });
+        let message = self.message(to, term, payload);
+        self.output.messages.push(message);
     }
 
     /// Sends a message once all state changes so far are durable.
@@ -219,8 +225,17 @@ impl State {
             must_persist_before_send(&payload),
             "{payload:?} to {to} need not wait for the disk"
         );
-        let message = Message { from: self.id(), to, term: self.term, payload };
+        let message = self.message(to, self.term, payload);
         self.output.messages_after_write.push(message);
+    }
+
+    fn message(&self, to: NodeId, term: Term, payload: Payload) -> Message {
+        let provenance = Provenance {
+            anchor: self.log.anchor(),
+            stamp: payload.named_index().and_then(|index| self.log.lineage.stamp_at(index)),
+            is_sole_voter: self.is_alone(),
+        };
+        Message { from: self.id(), to, term, payload, provenance: Some(provenance) }
     }
 
     /// Responds to the read `ctx` of member `from`, which may be this one. `None` rejects it.
@@ -233,8 +248,8 @@ impl State {
     }
 
     /// Commits up to an entry that another member knows to be committed, if this log has it.
-    pub(crate) fn commit_if_present(&mut self, index: Index, term: Term) {
-        if self.log.term(index) == Some(term) {
+    pub(crate) fn commit_if_present(&mut self, index: Index, term: Term, stamp: Option<Stamp>) {
+        if self.log.has(index, term, stamp) {
             self.log.commit_to(index);
         }
     }

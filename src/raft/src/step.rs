@@ -1,4 +1,4 @@
-//! The path of an incoming message: validation, the term rules, and dispatch to the current role.
+//! The path of an incoming message: validation, the fork and term rules, and dispatch to the role.
 
 use std::cmp::Ordering;
 
@@ -36,7 +36,7 @@ impl RaftCore {
             return;
         }
 
-        if self.compare_terms(&message) {
+        if self.check_history(&message) && self.compare_terms(&message) {
             self.dispatch(message);
         }
     }
@@ -44,6 +44,7 @@ impl RaftCore {
     /// Handles the messages that mean the same in several roles, and passes on the others.
     fn dispatch(&mut self, message: Message) {
         let Message { from, term, .. } = message;
+        let stamp = message.stamp();
         match message.payload {
             Payload::Vote { last_index, last_term, .. } => {
                 let last = EntryId { term: last_term, index: last_index };
@@ -54,7 +55,7 @@ impl RaftCore {
                 self.handle_pre_vote(PreVoteRequest { from, term, last });
             }
             Payload::Committed { index, term } if !self.is_leader() => {
-                self.state.commit_if_present(index, term);
+                self.state.commit_if_present(index, term, stamp);
             }
             Payload::ReadIndex { ctx } if !self.is_leader() => {
                 self.state.respond_to_read(from, ctx, None);
@@ -91,6 +92,7 @@ impl RaftCore {
             | Payload::ReadIndexResponse { .. }
             | Payload::TimeoutNow
             | Payload::BeyondLog { .. } => self.step_role(message),
+            Payload::Forked { .. } => unreachable!("`check_history` handles it"),
         }
     }
 
@@ -162,13 +164,16 @@ impl RaftCore {
         false
     }
 
-    /// Whether to ignore `candidate` because the leader is alive: either this member is the leader,
-    /// or it has heard from the leader recently (thesis, section 4.2.3). A leader that campaigns
-    /// must have stepped down, so it is not ignored.
+    /// Whether to ignore `candidate` because the leader is alive (thesis, section 4.2.3). A leader
+    /// that campaigns must have stepped down, so it is not ignored.
     fn is_in_leader_lease(&self, candidate: NodeId) -> bool {
-        let has_other_leader = self.leader().is_some_and(|leader| leader != candidate);
-        let is_alive = self.is_leader() || self.state.election_timer.is_in_lease();
-        self.state.config.check_quorum && has_other_leader && is_alive
+        self.state.config.check_quorum && self.has_live_leader_besides(candidate)
+    }
+
+    /// Whether this member is the leader, or has recently heard from a leader other than `peer`.
+    pub(crate) fn has_live_leader_besides(&self, peer: NodeId) -> bool {
+        let has_other_leader = self.leader().is_some_and(|leader| leader != peer);
+        has_other_leader && (self.is_leader() || self.state.election_timer.is_in_lease())
     }
 
     /// Makes this member a follower of `sender`, which claims to lead the current term.
@@ -199,7 +204,7 @@ impl RaftCore {
     }
 
     /// A halted member only tells the leader that it has halted, so that the leader can report it.
-    fn step_halted(&mut self, message: &Message) {
+    pub(crate) fn step_halted(&mut self, message: &Message) {
         if matches!(message.payload, Payload::Heartbeat { .. }) {
             let last_index = self.last_index();
             self.state.send(message.from, Payload::Halted { last_index });
@@ -216,6 +221,7 @@ fn is_term_neutral(payload: &Payload) -> bool {
         | Payload::ReadIndexResponse { .. }
         | Payload::Halted { .. }
         | Payload::BeyondLog { .. }
+        | Payload::Forked { .. }
         | Payload::Recover { .. }
         | Payload::RecoverResponse { .. } => true,
         Payload::PreVote { .. }
@@ -262,6 +268,7 @@ fn is_plausible(message: &Message) -> bool {
         | Payload::Committed { .. }
         | Payload::Halted { .. }
         | Payload::BeyondLog { .. }
+        | Payload::Forked { .. }
         | Payload::Recover { .. }
         | Payload::RecoverResponse { .. }
         | Payload::TimeoutNow => true,

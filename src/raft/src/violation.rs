@@ -14,9 +14,11 @@ pub enum Violation {
     /// `leader`, and no recorded `Loss` accounts for that. It may have lost a vote too.
     LostEntries { leader: NodeId, acknowledged: Index, last_index: Index },
     /// This member's committed entries, up to `commit`, conflict with those of `other`: the
-    /// cluster's history has forked. `other` is `None` for a snapshot that was installed while no
-    /// leader was known.
+    /// cluster's history has forked. `other` is the leader of the other history, or `None` for a
+    /// snapshot.
     Diverged { other: Option<NodeId>, commit: Index },
+    /// `peer` holds another history, and its message was dropped.
+    Forked { peer: NodeId },
     /// This member's log lists it as the sole voter, yet `leader` is leading or campaigning in the
     /// same cluster. Only an entry that this member committed could have added a second voter, so
     /// that entry must have been lost from its log.
@@ -43,6 +45,7 @@ impl Violation {
             | Violation::Diverged { .. }
             | Violation::UnknownLeader { .. } => true,
             Violation::MajorityCorrupt
+            | Violation::Forked { .. }
             | Violation::FollowerHalted { .. }
             | Violation::FollowerAhead { .. }
             | Violation::TwoLeaders { .. }

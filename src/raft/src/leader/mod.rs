@@ -18,6 +18,7 @@ use crate::errors::ProposeRejected;
 use crate::message::{Entry, EntryKind, Index, Message, NodeId, Payload};
 use crate::progress::Progress;
 use crate::quorum::{majority, majority_value};
+use crate::random::SplitMix;
 use crate::state::State;
 use crate::transition::Transition;
 
@@ -27,7 +28,7 @@ use crate::transition::Transition;
 pub(crate) struct Leader {
     /// Every member of the configuration except the leader itself.
     progress: BTreeMap<NodeId, Progress>,
-    /// The first entry of the term, which is empty.
+    /// The first entry of the term, which gives it its stamp.
     first_of_term: Index,
     /// No membership change may be proposed until this index is applied.
     last_conf_change: Index,
@@ -67,8 +68,10 @@ impl Leader {
         };
         leader.assert_invariants(state);
 
-        // Committing this empty entry also commits entries from earlier terms (section 5.4.2).
-        leader.append_entry(state, EntryKind::Normal, Bytes::new());
+        // Committing this no-op also commits entries from earlier terms (section 5.4.2).
+        let random = SplitMix::new(state.config.seed ^ state.term().rotate_left(32)).next();
+        let data = (state.config.stamp_entry)(random);
+        leader.append_entry(state, EntryKind::Normal, data);
         leader
     }
 
@@ -183,9 +186,9 @@ impl Leader {
         state.log.commit_to(index);
         self.needs_flush = true;
 
-        // Subtract the newly committed entries from the uncommitted size. Skip entries from earlier
-        // terms, which `admit` never counted.
-        for committed in (before + 1).max(self.first_of_term)..=index {
+        // Subtract the newly committed entries from the uncommitted size. Skip those up to the
+        // term's first, which `admit` never counted.
+        for committed in before.max(self.first_of_term) + 1..=index {
             let bytes = state.log.entry(committed).map_or(0, |entry| entry.data.len());
             self.uncommitted_bytes = self.uncommitted_bytes.saturating_sub(bytes);
         }

@@ -1,0 +1,130 @@
+//! The rules that keep two histories of one cluster from merging.
+//!
+//! **Invariant: a member accepts no entry, snapshot, vote or acknowledgment from another history,
+//! and nothing replaces what it knows to be committed.**
+//!
+//! Every message carries an anchor, which names the sender's last committed entry. The receiver
+//! judges it before the term rules, because a term from another history must not depose a leader.
+//! Often only the member that is ahead can tell, so it answers `Forked`.
+//!
+//! Both histories hold acknowledged writes, and neither is at fault. The one that elects a leader
+//! continues, and that leader halts the members of the other, which keeps their data intact.
+
+use crate::core::RaftCore;
+use crate::lineage::{Anchor, Lineage};
+use crate::message::{Index, Message, NodeId, Payload, Term};
+use crate::transition::Transition;
+use crate::violation::Violation;
+
+/// Whether a snapshot continues a member's committed log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Continuity {
+    /// It does, or the member has applied nothing that could be lost.
+    Continues,
+    /// The snapshot's lineage does not reach back far enough to tell.
+    Unknown,
+    /// The snapshot belongs to another history.
+    Forked,
+}
+
+impl RaftCore {
+    /// Compares the committed log with a snapshot that ends at this `index` and `term`.
+    pub fn continuity(&self, index: Index, term: Term, lineage: &Lineage) -> Continuity {
+        let own = self.state.log.anchor();
+        let snapshot = lineage.anchor(index, term);
+        if self.state.log.contradicts(snapshot) || lineage.contradicts(snapshot, own) {
+            Continuity::Forked
+        } else if own.origin.is_some() && lineage.term_at(own.index).is_none() {
+            Continuity::Unknown
+        } else {
+            Continuity::Continues
+        }
+    }
+
+    /// The current members that are known to hold another history, with their commit indexes.
+    pub fn forked_peers(&self) -> impl Iterator<Item = (NodeId, Index)> {
+        let peers = self.state.forked_peers.iter();
+        let members = peers.filter(|(peer, _)| self.state.conf.contains(**peer));
+        members.map(|(peer, anchor)| (*peer, anchor.index))
+    }
+
+    /// Returns whether `message` may belong to this member's history. If not, it is handled here.
+    pub(crate) fn check_history(&mut self, message: &Message) -> bool {
+        let Message { from, term, ref payload, provenance, .. } = *message;
+        match *payload {
+            // The leader must learn of the halt, whatever its cause.
+            Payload::Halted { .. } => return true,
+            Payload::Forked { echo, is_leader } => {
+                // A late answer may concern a disk that has since been replaced with the right one.
+                if self.state.log.has_committed(echo) {
+                    self.handle_fork(message, is_leader);
+                }
+                return false;
+            }
+            _ => {}
+        }
+
+        let anchor = provenance.map(|provenance| provenance.anchor);
+        if let Some(echo) = anchor
+            && self.is_foreign(echo, term)
+        {
+            let is_leader = self.is_leader() && self.state.conf.contains(from);
+            self.state.send(from, Payload::Forked { echo, is_leader });
+            self.handle_fork(message, payload.asserts_leadership());
+            return false;
+        }
+
+        // A leader of an earlier term may have entries that lost to committed ones.
+        if term >= self.term() && self.state.log.is_contradicted_by(payload, message.stamp()) {
+            self.handle_fork(message, /* is_from_leader */ true);
+            return false;
+        }
+
+        // A peer that is ahead may be the only one that can tell. It drops our votes, so without
+        // pre-vote its campaigns would only keep raising the term.
+        let Some(known) = self.state.forked_peers.get(&from) else { return true };
+        if anchor == Some(*known) {
+            return !matches!(payload, Payload::PreVote { .. } | Payload::Vote { .. });
+        }
+        self.state.forked_peers.remove(&from);
+        true
+    }
+
+    /// Whether an entry that a peer knew to be committed in `term` belongs to another history.
+    fn is_foreign(&self, anchor: Anchor, term: Term) -> bool {
+        // A leader has every entry that was committed up to its term (paper, section 5.4).
+        let log = &self.state.log;
+        let must_have_it = self.is_leader() && term <= self.term();
+        log.contradicts(anchor) || (must_have_it && log.lacks(anchor))
+    }
+
+    /// Reports that the sender of `message` holds another history, and halts if that one prevails.
+    fn handle_fork(&mut self, message: &Message, is_from_leader: bool) {
+        let peer = message.from;
+        let provenance = message.provenance;
+        let is_sole_voter = provenance.is_some_and(|provenance| provenance.is_sole_voter);
+        if is_from_leader && self.yields_to(peer, is_sole_voter) {
+            let violation = Violation::Diverged { other: Some(peer), commit: self.commit_index() };
+            self.transition(Transition::Halt(violation));
+            return self.step_halted(message);
+        }
+
+        if let Some(provenance) = provenance {
+            self.state.forked_peers.insert(peer, provenance.anchor);
+        }
+        self.state.report(Violation::Forked { peer });
+    }
+
+    /// Whether `leader`, which leads another history, halts this member.
+    fn yields_to(&self, leader: NodeId, is_sole_voter: bool) -> bool {
+        let state = &self.state;
+
+        // A founder's old disk can elect itself, although the cluster has grown since.
+        let is_outdated = is_sole_voter && state.conf.voters.iter().any(|voter| *voter != leader);
+        // After a forced start, the former members may still run. Their removal is committed, but
+        // may not be applied yet.
+        let may_be_removed =
+            state.removed.contains(&leader) || state.log.has_committed_conf_change();
+        !self.has_live_leader_besides(leader) && !is_outdated && !may_be_removed
+    }
+}
