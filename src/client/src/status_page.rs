@@ -2,6 +2,7 @@
 
 use crate::connector::Connector;
 use serde::Deserialize;
+use std::collections::BTreeMap;
 
 /// The response size limit. A real status page is much smaller.
 const BYTES_MAX: usize = 1 << 16;
@@ -27,6 +28,12 @@ pub struct StatusPage {
     pub voters: usize,
     /// The number of voters that the member is in contact with, including itself.
     pub connected_voters: usize,
+    /// The member's commit index.
+    pub commit: u64,
+    /// How the member's history began, in the format of `detcd_raft::Origin`, if that is known.
+    pub origin: Option<String>,
+    /// The hexadecimal IDs of the members that hold another history, with their commit indexes.
+    pub forked_peers: BTreeMap<String, u64>,
 }
 
 impl StatusPage {

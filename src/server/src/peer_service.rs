@@ -21,6 +21,7 @@ use detcd_env::RateLimiter;
 use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::peer_server::Peer;
 use detcd_raft::NodeId;
+use detcd_state::apply::lineage::{decode_anchor, encode_anchor};
 use detcd_state::apply::request::core_change;
 use detcd_state::auth::CertificateName;
 use detcd_state::mvcc::STATE_HASH_VERSION;
@@ -247,7 +248,6 @@ impl Peer for PeerService {
             feature_version: self.context.settings.feature_version,
             needed_feature_version: state.members.feature_version(),
             leader: view.leader.unwrap_or(0),
-            last_index: Some(view.last_index.max(state.applied().index)),
             is_state_untrusted,
             is_disk_full,
             is_draining,
@@ -343,9 +343,16 @@ impl Peer for PeerService {
         let request = request.into_inner();
         self.check_member(request.header)?;
         let version = STATE_HASH_VERSION;
-        Ok(Response::new(match self.state.hashes().at(request.index) {
-            Some(hash) => pb::StateHashResponse { index: request.index, hash, version },
-            None => pb::StateHashResponse { version, ..Default::default() },
+        let index = request.index;
+        let hash = self.state.hashes().at(index);
+
+        // Only the member that is ahead may be able to tell that the histories differ.
+        let state = self.state.read();
+        let is_forked = request.anchor.is_some_and(|other| state.contradicts(decode_anchor(other)));
+        let anchor = Some(encode_anchor(state.anchor()));
+        Ok(Response::new(match hash {
+            Some(hash) if !is_forked => pb::StateHashResponse { index, hash, version, anchor },
+            Some(_) | None => pb::StateHashResponse { version, ..Default::default() },
         }))
     }
 }

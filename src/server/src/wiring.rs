@@ -182,7 +182,6 @@ impl ServerConfig {
             member_id: recovery.member_id,
             is_sole_founder: !recovery.was_forced
                 && recovery.cluster_id == cluster_id([recovery.member_id]),
-            is_initial_member: configured.get(recovery.member_id).is_some(),
             limits: self.limits.clone(),
             election_timeout: Duration::from_millis(self.election_ms),
             peer_urls: self.peer_urls(),
@@ -221,6 +220,7 @@ impl ServerConfig {
             check_quorum: true,
             is_sole_founder: settings.is_sole_founder,
             seed: seed ^ id,
+            stamp_entry: detcd_state::apply::lineage::stamp_entry,
             max_uncommitted_bytes: UNCOMMITTED_BYTES.get(),
             max_ready_bytes: self.limits.memory().queue_bytes().min(READY_BYTES.get()),
         }

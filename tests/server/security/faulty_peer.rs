@@ -154,7 +154,9 @@ fn proposal(term: u64, entries: Vec<Bytes>) -> PeerBatch {
 }
 
 fn batch(term: u64, payload: raft_message::Payload) -> PeerBatch {
-    let messages = vec![RaftMessage { term, payload: Some(payload) }.encode_to_vec().into()];
+    let messages = vec![
+        RaftMessage { term, payload: Some(payload), ..Default::default() }.encode_to_vec().into(),
+    ];
     let batch = PeerBatch { messages, lane: raftpb::Lane::Bulk.into(), ..Default::default() };
     PeerBatch { checksum: Some(batch_checksum(&batch)), ..batch }
 }
@@ -298,7 +300,7 @@ async fn a_removed_member_gets_no_data_and_changes_nothing() {
     // After its removal, each of these peer RPCs is denied.
     client.ok("MemberRemove", json!({"ID": id.to_string()})).await;
     let snapshot = raftpb::FetchSnapshotRequest { header: header(), ..Default::default() };
-    let hash = raftpb::StateHashRequest { header: header(), index: 1 };
+    let hash = raftpb::StateHashRequest { header: header(), index: 1, anchor: None };
     let renewal = raftpb::LeaseRenewRequest { header: header(), ids: vec![1] };
     let ttl = raftpb::PeerLeaseTimeToLiveRequest { header: header(), id: 1 };
     let change = raftpb::ChangeMembersRequest { header: header(), ..Default::default() };

@@ -302,6 +302,11 @@ fn status(pages: &Pages) -> String {
         .iter()
         .filter(|&&id| id == pages.settings.member_id || pages.internals.peers.is_in_contact(id));
     status["connected_voters"] = connected.count().into();
+
+    let origin = pages.state.read().lineage.origin;
+    status["origin"] = origin.map(|origin| origin.to_string()).into();
+    let forked = pages.status.forked_peers().into_iter();
+    status["forked_peers"] = forked.map(|(id, commit)| (format!("{id:x}"), commit)).collect();
     json_line(&status)
 }
 

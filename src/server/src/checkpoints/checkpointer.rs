@@ -38,6 +38,7 @@ use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -129,6 +130,8 @@ pub(crate) struct Checkpointer {
     pub(super) installed: Option<Index>,
     /// When a snapshot last failed to fit on disk. Cleared once a later one fits.
     pub(super) snapshot_failed_at: Option<MonotonicTime>,
+    /// The applied index at which files were last set aside for a snapshot of unknown lineage.
+    pub(super) set_aside_at: AtomicU64,
     /// When a repair last failed to fit on disk. Cleared once nothing is left to repair.
     pub(super) repair_failed_at: Option<MonotonicTime>,
     pub(super) reclaim_policy: ReclaimPolicy,
@@ -156,6 +159,7 @@ impl Checkpointer {
             awaited_compaction: None,
             installed: None,
             snapshot_failed_at: None,
+            set_aside_at: AtomicU64::new(0),
             repair_failed_at: None,
             reclaim_policy: ReclaimPolicy::new(),
         }

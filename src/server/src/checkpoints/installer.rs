@@ -10,8 +10,8 @@
 //! A crash before step 2 leaves the old state intact. After a later crash, startup completes the
 //! installation (`finish_install` in `storage/checkpoint/mod.rs`).
 //!
-//! Before step 1, the member halts if the checkpoint belongs to another history. If the old state
-//! is quarantined, and so can't show that, its files are set aside instead.
+//! Before step 1, the manifest's lineage must show that the checkpoint continues this member's
+//! history. If it can't tell, or the old state is quarantined, the old files are set aside first.
 //!
 //! Each data file is loaded as soon as it arrives, so the sender sees progress almost until the
 //! end. This matters because the sender retains its log only while the receiver makes progress.
@@ -30,14 +30,15 @@ use bytes::{Buf, Bytes, BytesMut};
 use detcd_env::recorder;
 use detcd_env::recorder::Transfer as Step;
 use detcd_proto::raftpb::{FetchSnapshotRequest, SnapshotChunk};
-use detcd_raft::{Index, NodeId, SnapshotOffer, Term};
-use detcd_state::apply::{StateMachine, compatibility, recorded_hash, recorded_members};
+use detcd_raft::{Continuity, Index, NodeId, SnapshotOffer, Term};
+use detcd_state::apply::{Position, StateMachine, compatibility, recorded_hash, recorded_lineage};
 use detcd_state::mvcc::{Restored, Revision};
 use detcd_storage::data_file::{DataFile, DataFileMeta};
 use detcd_storage::manifest::Manifest;
 use detcd_storage::{DataFileReceiver, StorageError};
 use futures::StreamExt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -64,8 +65,8 @@ enum FetchError {
     Storage(StorageError),
     /// The state does not fit in this member's memory.
     Memory(KeyMemoryExceeded),
-    /// This member has halted because the checkpoint belongs to another history, or is stopping.
-    Halted,
+    /// The checkpoint belongs to another history, or this member is stopping.
+    Unwanted,
 }
 
 impl From<LoadError> for FetchError {
@@ -113,8 +114,8 @@ pub(crate) async fn install(
     // An offer may be stale, for example after waiting on a full disk. Only the current leader
     // retains the log after its snapshot, so fetching from a former one would require a second
     // transfer.
-    let SnapshotOffer { from, index, .. } = offer;
-    let source = Source { from, index, index_min: 0, is_offered: true };
+    let SnapshotOffer { from, index, has_lineage, .. } = offer;
+    let source = Source { from, index, index_min: 0, is_offered: true, has_lineage };
     if source.is_replaced(owner) {
         return Ok(());
     }
@@ -136,8 +137,9 @@ async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), St
     set_aside_if_distrusted(&owner.handles).await?;
 
     let last = received.state.applied();
+    let lineage = received.state.lineage.clone();
     let (reply, allowed) = oneshot::channel();
-    let prepare = Event::PrepareInstall { index: last.index, term: last.term, reply };
+    let prepare = Event::PrepareInstall { last, lineage, reply };
     let is_sent = owner.handles.inbox.send(prepare).await.is_ok();
     if !is_sent || allowed.await != Ok(true) {
         // The log caught up first, or the member has halted or is stopping, so the received data
@@ -177,7 +179,13 @@ pub(crate) async fn rebuild(
     let _stopping = handles.inbox.send(Event::HoldApply { reply }).await;
     let Ok(Some(index_min)) = held.await else { return Ok(()) };
 
-    let source = Source { from: request.from, index: index_min, index_min, is_offered: false };
+    let source = Source {
+        from: request.from,
+        index: index_min,
+        index_min,
+        is_offered: false,
+        has_lineage: false,
+    };
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Begun));
     let done = rebuild_from(owner, source).await;
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Ended));
@@ -213,6 +221,25 @@ async fn set_aside_if_distrusted(handles: &CheckpointHandles) -> Result<(), Stor
     Ok(())
 }
 
+/// Preserves a copy of files that the leader's snapshot may or may not continue. A lagging member
+/// is the likelier cause, so a full disk does not block the installation.
+async fn set_aside_unverified(owner: &Checkpointer) -> Result<(), StorageError> {
+    // A transfer may start over many times, and the files do not change meanwhile.
+    let applied = owner.handles.status.view().applied;
+    if owner.set_aside_at.load(Ordering::Relaxed) == applied {
+        return Ok(());
+    }
+
+    let reason = "the leader's snapshot could not show that it continues this member's history";
+    match owner.handles.set_aside.save(reason).await {
+        Ok(copy) => set_aside_copies::log(&copy),
+        Err(StorageError::NoSpace { .. }) => tracing::warn!("no space to set the old files aside"),
+        Err(error) => return Err(error),
+    }
+    owner.set_aside_at.store(applied, Ordering::Relaxed);
+    Ok(())
+}
+
 /// Which checkpoint to fetch, and from which member.
 #[derive(Clone, Copy)]
 struct Source {
@@ -225,6 +252,9 @@ struct Source {
     /// change aborts a stalled transfer of an offered snapshot. An active transfer continues,
     /// because frequent elections could otherwise keep it from ever finishing.
     is_offered: bool,
+    /// Whether `from` is known to keep a lineage. Otherwise a missing one is no cause for doubt,
+    /// and setting files aside for it would leave a copy on most members of a rolling upgrade.
+    has_lineage: bool,
 }
 
 impl Source {
@@ -337,7 +367,7 @@ async fn download(
                 return Ok(true);
             }
             Err(FetchError::Storage(error)) => return Err(error),
-            Err(FetchError::Halted) => return Ok(false),
+            Err(FetchError::Unwanted) => return Ok(false),
             Err(FetchError::Memory(error)) => {
                 handles.lifecycle.stop(StopReason::Failed(error.to_string()));
                 return Ok(false);
@@ -386,12 +416,17 @@ struct Transfer {
 
 impl Transfer {
     /// Processes the next chunk.
-    async fn take(&mut self, owner: &Checkpointer, mut data: Bytes) -> Result<(), FetchError> {
+    async fn take(
+        &mut self,
+        owner: &Checkpointer,
+        source: Source,
+        mut data: Bytes,
+    ) -> Result<(), FetchError> {
         self.received += data.len() as u64;
         while !data.is_empty() {
             if self.manifest.is_none() {
                 if let Some(bytes) = self.take_head(&mut data, owner)? {
-                    self.check_history(&owner.handles).await?;
+                    self.check_lineage(owner, source).await?;
                     set_aside_if_distrusted(&owner.handles).await.map_err(FetchError::Storage)?;
                     owner.make_space_for(bytes).await?;
                 }
@@ -460,16 +495,28 @@ impl Transfer {
     }
 
     /// Checks that the received manifest continues this member's history.
-    async fn check_history(&self, handles: &CheckpointHandles) -> Result<(), FetchError> {
+    async fn check_lineage(&self, owner: &Checkpointer, source: Source) -> Result<(), FetchError> {
+        let handles = &owner.handles;
         let manifest = self.manifest.as_ref().expect("manifest should be complete");
-        // `into_state` rejects a checkpoint whose membership can't be decoded.
-        let Some(members) = recorded_members(&manifest.sections) else { return Ok(()) };
+        // `into_state` rejects a checkpoint whose lineage can't be decoded.
+        let Some(lineage) = recorded_lineage(&manifest.sections) else { return Ok(()) };
 
-        let (reply, is_same_history) = oneshot::channel();
-        let index = manifest.applied_index;
-        let check = Event::CheckHistory { index, members: Box::new(members), reply };
-        let _stopping = handles.inbox.send(check).await;
-        if is_same_history.await == Ok(true) { Ok(()) } else { Err(FetchError::Halted) }
+        let (reply, continuity) = oneshot::channel();
+        let last = Position { index: manifest.applied_index, term: manifest.applied_term };
+        let _stopping = handles.inbox.send(Event::CheckLineage { last, lineage, reply }).await;
+        match continuity.await.map_err(|_| FetchError::Unwanted)? {
+            Continuity::Unknown if source.has_lineage => {
+                set_aside_unverified(owner).await.map_err(FetchError::Storage)
+            }
+            Continuity::Continues | Continuity::Unknown => Ok(()),
+            Continuity::Forked => {
+                tracing::error!(
+                    from = handles.state.describe_member(source.from),
+                    "rejected a snapshot of another history (docs/runbooks/corruption.md)"
+                );
+                Err(FetchError::Unwanted)
+            }
+        }
     }
 
     /// Starts to receive the next data file that the manifest lists.
@@ -566,7 +613,7 @@ async fn fetch(
             }
             return Ok(());
         }
-        if let Err(broken) = transfer.take(owner, data).await {
+        if let Err(broken) = transfer.take(owner, source, data).await {
             // Data that failed verification must be sent again.
             *transfer = Transfer::default();
             return Err(broken);

@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 use detcd_proto::{Result, raftpb};
-use detcd_raft::{ConfState, Index, Message, NodeId, Term};
+use detcd_raft::{ConfState, Continuity, Index, Lineage, Message, NodeId, Term};
 use detcd_state::apply::{Position, StateMachine};
 use detcd_state::auth::Identity;
-use detcd_state::membership::Members;
 use detcd_storage::data_file::DataFileMeta;
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
@@ -81,25 +80,25 @@ pub(crate) enum Event {
     HoldApply {
         reply: oneshot::Sender<Option<Index>>,
     },
-    /// A snapshot at `index` with this membership is arriving. The response says whether it may
-    /// belong to this member's history; if not, the member halts.
-    CheckHistory {
-        index: Index,
-        members: Box<Members>,
-        reply: oneshot::Sender<bool>,
+    /// A snapshot up to the entry `last` is arriving. The response says whether it continues this
+    /// member's history.
+    CheckLineage {
+        last: Position,
+        lineage: Lineage,
+        reply: oneshot::Sender<Continuity>,
     },
     /// A complete snapshot up to this entry was received. The response says whether to install it;
     /// if so, `Install` or `AbortInstall` follows.
     PrepareInstall {
-        index: Index,
-        term: Term,
+        last: Position,
+        lineage: Lineage,
         reply: oneshot::Sender<bool>,
     },
     AbortInstall,
     /// Replace the state machine, once all entries that were passed to apply are done.
     Install(Box<Replacement>),
     /// The state machine was replaced.
-    Installed(Installed),
+    Installed(Box<Installed>),
     /// A snapshot transfer to this peer has finished.
     SnapshotSent {
         peer: NodeId,
@@ -132,6 +131,7 @@ pub(crate) struct Replacement {
 /// What Raft must know about a state machine that was installed from a snapshot.
 pub(crate) struct Installed {
     pub(crate) applied: Position,
+    pub(crate) lineage: Lineage,
     pub(crate) conf_state: ConfState,
     pub(crate) removed: BTreeSet<NodeId>,
     pub(crate) members: Vec<raftpb::Member>,

@@ -9,6 +9,7 @@ use detcd_proto::etcdserverpb::ResponseHeader;
 use detcd_proto::raftpb::ConfChange;
 use detcd_proto::{Error, Result};
 use detcd_raft::{Index, NodeId, Term};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -49,6 +50,8 @@ pub struct RaftStatus {
     /// Wakes tasks waiting for the next entry to be applied, such as a throttled backup.
     pub(crate) next_apply: Notify,
     pub(crate) revocations: PendingRevocations,
+    /// The members that hold another history, with their commit indexes.
+    pub(crate) forked_peers: Mutex<BTreeMap<NodeId, Index>>,
     /// The last membership change that this process has applied.
     pub(crate) last_change: Signal<ConfChange>,
 }
@@ -63,6 +66,7 @@ impl RaftStatus {
             view,
             next_apply: Notify::new(),
             revocations,
+            forked_peers: Mutex::new(BTreeMap::new()),
             last_change: Signal::default(),
         }
     }
@@ -86,6 +90,11 @@ impl RaftStatus {
         while self.view().applied < committed {
             clock.sleep(REPLAY_POLL).await;
         }
+    }
+
+    /// The members that are known to hold another history, with their commit indexes.
+    pub fn forked_peers(&self) -> BTreeMap<NodeId, Index> {
+        self.forked_peers.lock().clone()
     }
 
     /// Whether a leader is known.

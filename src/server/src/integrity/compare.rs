@@ -27,6 +27,7 @@ use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use detcd_proto::raftpb::StateHashRequest;
 use detcd_raft::{Index, NodeId};
+use detcd_state::apply::lineage::{decode_anchor, encode_anchor};
 use detcd_state::apply::request::Op;
 use detcd_state::mvcc::STATE_HASH_VERSION;
 use std::collections::BTreeMap;
@@ -270,9 +271,16 @@ impl StateChecker {
     /// respond.
     async fn fetch_hash(&self, id: NodeId, index: Index) -> Option<u64> {
         let peer = self.peers.get(id)?;
-        let request = StateHashRequest { header: Some(peer.header()), index };
+        let anchor = Some(encode_anchor(self.state.read().anchor()));
+        let request = StateHashRequest { header: Some(peer.header()), index, anchor };
         let call = peer.call(|mut client| async move { client.state_hash(request).await });
         let response = call.await?.ok()?;
+
+        // A majority that holds another history is no evidence that this member is corrupt.
+        if response.anchor.is_some_and(|other| self.state.read().contradicts(decode_anchor(other)))
+        {
+            return None;
+        }
 
         // Hashes of another version can't be compared.
         let is_comparable = response.index == index && response.version == STATE_HASH_VERSION;

@@ -28,17 +28,6 @@ pub(crate) fn replacement_advice(flags: &Flags) -> String {
     )
 }
 
-/// Explains that this member's entries up to `commit` contradict the history of `other`.
-pub(crate) fn divergence_message(commit: u64, other: &str) -> String {
-    format!(
-        "the cluster has two histories: the entries that this member has committed, up to \
-         {commit}, conflict with those of {other}. A majority has lost acknowledged writes, or has \
-         started on empty disks or from older copies of its data. Keep this data directory, \
-         because it may be the only one with those writes. Then choose one history \
-         (docs/runbooks/corruption.md)"
-    )
-}
-
 /// The `halted` file next to a member's WAL, which describes the cause and the remedy.
 #[derive(Clone, Debug)]
 pub(crate) struct HaltFile {

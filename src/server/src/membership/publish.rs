@@ -59,9 +59,7 @@ impl Publisher {
     }
 
     /// Catches up before replacing published attributes. An outdated copy of the member cannot
-    /// catch up, and must not direct clients to itself before it is detected. Neither must a member
-    /// publish itself in another history, which could then no longer be told from its own
-    /// (`Members::may_precede`).
+    /// catch up, and must not direct clients to itself before it is detected.
     async fn may_publish(&self) -> bool {
         // The attributes may be in a committed entry that is not applied yet.
         self.status.wait_for_replay(&*self.context.clock).await;
@@ -125,7 +123,7 @@ impl Publisher {
     async fn publish(&self) {
         let lacks_version = self.state.read().members.cluster_version().is_empty();
         if lacks_version && self.status.view().is_leader {
-            let feature_version = self.proposer.feature_versions.supported_by_all().await;
+            let feature_version = self.proposer.feature_versions.of_new_cluster().await;
             let version = ClusterVersion { version: CLUSTER_VERSION.to_string(), feature_version };
             // If this fails, the caller's loop tries again.
             let _again = self.proposer.propose_own(Op::ClusterVersion(version)).await;

@@ -71,7 +71,7 @@ impl Applier {
                 }
                 ApplyJob::Install(replacement) => {
                     let installed = self.install(*replacement);
-                    self.inbox.send(Event::Installed(installed)).await.is_ok()
+                    self.inbox.send(Event::Installed(Box::new(installed))).await.is_ok()
                 }
             };
             if !is_running {
@@ -238,6 +238,7 @@ impl Applier {
         new.take_work();
         let applied = new.applied();
         let members = new.members.iter().cloned().collect();
+        let lineage = new.lineage.clone();
         let conf_state = new.conf_state();
         let removed = new.members.removed().collect();
         let compacted = new.store.compact_revision();
@@ -290,7 +291,7 @@ impl Applier {
         self.sweep_progress.wake();
         self.watchers.wake();
         self.publish_applied(applied.index, 0);
-        Installed { applied, conf_state, removed, members, sender_term, done }
+        Installed { applied, lineage, conf_state, removed, members, sender_term, done }
     }
 
     /// Applies entries from `chunk` under the state lock, until the key budget is used up or an

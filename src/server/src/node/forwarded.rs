@@ -60,7 +60,7 @@ mod tests {
     fn a_few_large_proposals_fill_the_queue() {
         let memory = MemoryLimit(64 << 20);
         let payload = Payload::Propose { entries: vec![vec![0; 1 << 20].into()] };
-        let message = Message { from: 1, to: 2, term: 1, payload };
+        let message = Message { from: 1, to: 2, term: 1, payload, provenance: None };
 
         let mut queue = ForwardedProposals::default();
         while !queue.is_full(memory) {

@@ -31,12 +31,11 @@ use detcd_env::recorder::{RoleName, Transfer};
 use detcd_env::{MonotonicTime, recorder};
 use detcd_proto::{Error, Result, raftpb};
 use detcd_raft::{
-    Index, Loss, Message, NodeId, Payload, ProposeRejected, RaftCore, ReadState, Ready, RoleKind,
-    SnapshotOffer, SoftState, Term,
+    Index, Loss, Message, NodeId, Origin, Payload, ProposeRejected, RaftCore, ReadState, Ready,
+    RoleKind, SnapshotOffer, SoftState, Term,
 };
-use detcd_state::apply::{members_after, request};
+use detcd_state::apply::request;
 use detcd_state::lease::LeaderOptions;
-use detcd_state::membership::Members;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -231,11 +230,11 @@ impl Node {
             Event::CheckFiles(reply) => {
                 let _failed = self.outputs.log.send(LogJob::CheckFiles(reply));
             }
-            Event::CheckHistory { index, members, reply } => {
-                let _gone = reply.send(self.check_history(index, &members));
+            Event::CheckLineage { last, lineage, reply } => {
+                let _gone = reply.send(self.core.continuity(last.index, last.term, &lineage));
             }
-            Event::PrepareInstall { index, term, reply } => {
-                let _gone = reply.send(self.core.prepare_install(index, term));
+            Event::PrepareInstall { last, lineage, reply } => {
+                let _gone = reply.send(self.core.prepare_install(last.index, last.term, &lineage));
                 self.pause_apply_if_lost();
             }
             Event::HoldApply { reply } => self.hold_apply(reply),
@@ -246,7 +245,7 @@ impl Node {
             Event::Install(swap) => {
                 let _failed = self.outputs.apply.send(ApplyJob::Install(swap));
             }
-            Event::Installed(installed) => self.handle_installed(installed),
+            Event::Installed(installed) => self.handle_installed(*installed),
             Event::SnapshotSent { peer, ok } => self.core.report_snapshot(peer, ok),
             Event::TransferLeader { target, done } => self.start_leader_transfer(target, done),
         }
@@ -269,26 +268,6 @@ impl Node {
     fn handle_persisted(&mut self, seq: u64) {
         self.health.unsynced.persisted(seq, self.handles.context.clock.now());
         self.core.persisted(seq);
-    }
-
-    /// Halts this member unless its committed entries can lead to `members` at `index`. Returns
-    /// whether they can.
-    fn check_history(&mut self, index: Index, members: &Members) -> bool {
-        // A quarantined state proves nothing, and is set aside before a snapshot replaces it.
-        let state = self.handles.state.read();
-        let applied = state.applied().index;
-        if state.is_lost() || self.handles.lifecycle.is_quarantined() || index < applied {
-            return true;
-        }
-        let applied_members = state.members.clone();
-        drop(state);
-
-        let committed = self.core.entries(applied + 1, index.min(self.core.commit_index()));
-        let is_same_history = members_after(applied_members, &committed).may_precede(members);
-        if !is_same_history {
-            self.core.halt_on_conflicting_snapshot();
-        }
-        is_same_history
     }
 
     /// Pauses apply for a rebuild, and replies with the index that the new state must reach. A
@@ -390,6 +369,7 @@ impl Node {
         self.handles.status.revocations.forget(self.core.applied_index());
         self.check_election_time(now);
         self.health.tick(&mut self.core, now);
+        *self.handles.status.forked_peers.lock() = self.core.forked_peers().collect();
         self.finish_leader_transfers(now);
         self.reap_checkpoint_transfers(now);
     }
@@ -494,6 +474,11 @@ impl Node {
         }
 
         self.core.applied(index);
+        if matches!(self.core.lineage().origin, None | Some(Origin::Unstamped))
+            && let Some(origin) = self.handles.state.read().lineage.origin
+        {
+            self.core.set_origin(origin);
+        }
         self.resend_lost_proposals(index);
 
         // Initialize lease deadlines before releasing reads, because a lease renewal waits for a
@@ -634,8 +619,16 @@ impl Node {
 
     /// Handles the applier's report that a snapshot has replaced the state.
     fn handle_installed(&mut self, installed: Installed) {
-        let Installed { applied, conf_state, removed, members, sender_term, done } = installed;
-        self.core.install_snapshot(applied.index, applied.term, conf_state, removed, sender_term);
+        let Installed { applied, lineage, conf_state, removed, members, sender_term, done } =
+            installed;
+        self.core.install_snapshot(
+            applied.index,
+            applied.term,
+            lineage,
+            conf_state,
+            removed,
+            sender_term,
+        );
         // The snapshot may include pending requests, which a resend would apply twice.
         self.handles.pending.lock().disable_resends();
         self.outputs.peers.set_all(&members);

@@ -3,6 +3,7 @@
 use super::leader_transfer::FASTER_FACTOR;
 use detcd_env::MonotonicTime;
 use detcd_raft::{Entry, Index};
+use detcd_state::apply::lineage::is_no_op;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ struct UnsyncedWrite {
     started_at: MonotonicTime,
     /// `None` if the write has no entries.
     last_index: Option<Index>,
-    /// Whether any of its entries is nonempty.
+    /// Whether any of its entries is more than a no-op.
     has_request: bool,
 }
 
@@ -26,11 +27,11 @@ pub(super) struct UnsyncedWrites {
 impl UnsyncedWrites {
     pub(super) fn push(&mut self, seq: u64, entries: &[Entry], now: MonotonicTime) {
         let last_index = entries.last().map(|entry| entry.index);
-        let has_request = entries.iter().any(|entry| !entry.data.is_empty());
+        let has_request = entries.iter().any(|entry| !is_no_op(entry));
         self.writes.push_back(UnsyncedWrite { seq, started_at: now, last_index, has_request });
     }
 
-    /// Whether any unsynced entry holds a request, as opposed to being empty.
+    /// Whether any unsynced entry holds a request, as opposed to a new leader's no-op.
     pub(super) fn has_request(&self) -> bool {
         self.writes.iter().any(|write| write.has_request)
     }

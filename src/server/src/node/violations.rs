@@ -2,9 +2,7 @@
 //! log can't be trusted.
 
 use crate::context::Context;
-use crate::lifecycle::{
-    Change, HaltFile, Lifecycle, StopReason, divergence_message, replacement_advice,
-};
+use crate::lifecycle::{Change, HaltFile, Lifecycle, StopReason, replacement_advice};
 use crate::state::State;
 use detcd_env::{Disk, RateLimiter};
 use detcd_raft::Violation;
@@ -12,6 +10,8 @@ use detcd_storage::LOST_ENTRIES;
 use std::sync::Arc;
 
 const RUNBOOK: &str = "docs/runbooks/corruption.md";
+const FORK_CAUSES: &str = "A majority has lost acknowledged writes, or has started on empty disks, \
+    from a backup or from older copies of its data.";
 
 /// Handles Raft safety violations.
 pub(crate) struct Violations {
@@ -67,9 +67,23 @@ impl Violations {
                  recover from it or with `detcdutl salvage` ({RUNBOOK})"
             ),
             Violation::Diverged { other, commit } => {
-                let other = other.map(|other| self.state.describe_member(other));
-                divergence_message(commit, other.as_deref().unwrap_or("a snapshot"))
+                let other =
+                    other.map(|other| format!("the leader {}", self.state.describe_member(other)));
+                format!(
+                    "the cluster has two histories: this member has committed entries up to \
+                     {commit} (revision {} or later), and {} has others. {FORK_CAUSES} This data \
+                     directory may be the only one with this member's history, so keep it, and \
+                     save its keys with `detcdutl salvage --data-dir DIR --backup FILE`. Then \
+                     choose one history ({RUNBOOK})",
+                    self.state.revision(),
+                    other.as_deref().unwrap_or("a snapshot")
+                )
             }
+            Violation::Forked { peer } => format!(
+                "the cluster has two histories: member {} holds another one than this member, so \
+                 its messages are ignored. {FORK_CAUSES} Keep all data directories ({RUNBOOK})",
+                self.state.describe_member(peer)
+            ),
             Violation::UnknownLeader { leader } => format!(
                 "this member has lost log entries: its log lists it as the only voter, but {} \
                  votes in a cluster with the same ID. Its data directory was empty at startup or \

@@ -50,11 +50,15 @@ impl FeatureVersions {
         Ok(())
     }
 
-    /// The highest feature version that every member supports, or 0 if any does not respond.
-    pub(crate) async fn supported_by_all(&self) -> u32 {
+    /// The feature version at which a new cluster starts: the highest that all responding members
+    /// support.
+    ///
+    /// An absent member does not lower it. If two of three members bootstrap again on empty disks,
+    /// their cluster must have an origin that the third can tell from its own.
+    pub(crate) async fn of_new_cluster(&self) -> u32 {
         let others = self.fetch_peer_versions().await.into_iter();
         others
-            .map(|(_, peer_version)| peer_version.unwrap_or(0))
+            .filter_map(|(_, peer_version)| peer_version)
             .fold(self.context.settings.feature_version, u32::min)
     }
 

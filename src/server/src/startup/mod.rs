@@ -12,7 +12,6 @@ pub(crate) mod initial_state;
 pub(crate) mod join;
 pub(crate) mod lost_state;
 mod open;
-mod other_history;
 mod other_volumes;
 pub(crate) mod peer_probe;
 pub(crate) mod recovery;

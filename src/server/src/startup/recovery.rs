@@ -5,7 +5,7 @@ use super::open::{Found, Opened, open_or_repair};
 use super::peer_probe::{check_forced, check_no_other_cluster, check_restored};
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
-use super::{corrupt_wal, identity, other_history, other_volumes};
+use super::{corrupt_wal, identity, other_volumes};
 use crate::data_files::table::DataFileTable;
 use crate::integrity::set_aside_copies;
 use crate::lifecycle::HaltFile;
@@ -13,9 +13,9 @@ use detcd_env::recorder::Recorder;
 use detcd_env::{Env, recorder};
 use detcd_proto::raftpb;
 use detcd_proto::raftpb::ConfChangeKind;
-use detcd_raft::{Entry, EntryKind, HardState, Loss, Recovered};
+use detcd_raft::{Entry, EntryKind, HardState, Lineage, Loss, Recovered};
 use detcd_state::apply::{
-    Position, StateMachine, compatibility, members_after, recorded_hash, request,
+    Position, StateMachine, compatibility, lineage, members_after, recorded_hash, request,
 };
 use detcd_state::membership::Members;
 use detcd_storage::checkpoint::{NextNumbers, next_numbers};
@@ -80,7 +80,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     check_halted(&data_dir, config).await?;
 
     let Opened { found, mut votes, remotes } = open_or_repair(&data_dir, config, env).await?;
-    let Found { manifest, files, state, mut wal, mut log, has_skipped_checkpoint } = found;
+    let Found { manifest, files, mut state, mut wal, mut log, has_skipped_checkpoint } = found;
     compatibility::check_entries(&log.entries, config.feature_version)?;
     let WalMetadata { cluster_id, member_id } = log.metadata;
 
@@ -108,9 +108,6 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     }
     let is_corrupt = state.is_lost() || is_corrupt(&state, manifest.as_ref(), &data_dir)?;
     check_peers(config, env, manifest.as_ref(), &state, &log).await?;
-    if !is_corrupt && !config.force_new_cluster && log.hard_state.term > FIRST_TERM {
-        other_history::check(config, env, &data_dir, &state, &log).await?;
-    }
 
     // Do this after all startup checks, or every failed attempt would leave a copy. A member
     // without any checkpoint sets its files aside when it receives a peer's state.
@@ -122,13 +119,15 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
 
     let mut vote = corrupt_wal::reconcile(&mut votes, &mut wal, &mut log).await?;
     if config.force_new_cluster {
-        let batch = new_cluster_batch(&state, &log, member_id);
+        let batch = new_cluster_batch(&state, &log, member_id, env.seed);
         warn_about_forced_cluster(&state, &log, vote.loss);
         wal.append(std::slice::from_ref(&batch)).await?;
         log.hard_state = batch.hard_state.unwrap_or(log.hard_state);
         log.entries.extend(batch.entries);
 
         // The operator has declared this log authoritative.
+        vote.term = log.hard_state.term;
+        vote.vote = log.hard_state.vote;
         vote.loss = Loss::None;
         vote.is_alone = true;
         votes.store(vote).await?;
@@ -142,7 +141,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
         loss: vote.loss,
         conf_state: manifest.map(|manifest| manifest.conf_state).unwrap_or_default(),
         removed: state.members.removed().collect(),
-        ..raft_log(log, state.applied(), config.checkpoints.keep_entries)
+        ..raft_log(log, &mut state, config.checkpoints.keep_entries)
     };
     Ok(Recovery {
         was_forced: was_forced || config.force_new_cluster,
@@ -160,27 +159,43 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     })
 }
 
-/// The log for the Raft core. It begins up to `keep_entries` before the checkpoint at `applied`.
+/// The log for the Raft core. It begins up to `keep_entries` before the checkpoint of `state`.
 ///
 /// Each member takes a checkpoint at shutdown. Without these earlier entries, the first member to
 /// stop would need a full snapshot after a cluster restart.
-fn raft_log(log: WalState, applied: Position, keep_entries: u64) -> Recovered {
+fn raft_log(log: WalState, state: &mut StateMachine, keep_entries: u64) -> Recovered {
+    let applied = state.applied();
     let mut entries = log.covered;
     // `covered` holds the WAL entries up to the checkpoint. Unless they end exactly there, a
     // snapshot has replaced them.
     if entries.last().is_none_or(|last| last.index != applied.index || last.term != applied.term) {
         entries.clear();
     }
-    entries.retain(|entry| applied.index - entry.index <= keep_entries);
+
+    // A version without stamps saves no lineage, but its WAL may still show the last terms.
+    let mut covered = Lineage::of_entries(&entries);
+    let covered_stamp = covered.stamp_at(applied.index);
+    if state.lineage.term_at(applied.index).is_none() {
+        covered.origin = state.lineage.origin;
+        state.lineage = covered;
+    }
 
     // The core needs the term just before its log, so the oldest retained entry serves as the base.
-    let snapshot_index = entries.first().map_or(applied.index, |first| first.index);
-    let snapshot_term = entries.first().map_or(applied.term, |first| first.term);
+    // If only the stamp shows that a snapshot has replaced the entries, the core discards them.
+    let mut base = applied;
+    if covered_stamp.is_none_or(|stamp| state.lineage.stamp_at(applied.index) == Some(stamp)) {
+        entries.retain(|entry| applied.index - entry.index <= keep_entries);
+        if let Some(&Entry { index, term, .. }) = entries.first() {
+            base = Position { index, term };
+        }
+    }
+
     entries.extend(log.entries);
     Recovered {
         hard_state: log.hard_state,
-        snapshot_index,
-        snapshot_term,
+        lineage: state.lineage.clone(),
+        snapshot_index: base.index,
+        snapshot_term: base.term,
         entries,
         applied: applied.index,
         ..Recovered::default()
@@ -338,7 +353,10 @@ fn warn_about_forced_cluster(state: &StateMachine, log: &WalState, loss: Loss) {
 /// all other members, including learners. This commits the entire local log. Its tail may hold
 /// entries that never reached a quorum, but they are kept because they could equally have been
 /// acknowledged.
-fn new_cluster_batch(state: &StateMachine, log: &WalState, own_id: u64) -> WalBatch {
+///
+/// The entries begin a term that is stamped with `random`. In the last leader's term, they would
+/// have the same names as entries that other members may hold.
+fn new_cluster_batch(state: &StateMachine, log: &WalState, own_id: u64, random: u64) -> WalBatch {
     let members = last_members(state, log);
     let mut changes = Vec::new();
     if members.learners().contains(&own_id) {
@@ -350,9 +368,10 @@ fn new_cluster_batch(state: &StateMachine, log: &WalState, own_id: u64) -> WalBa
 
     let last = log.entries.last().map_or(state.applied().index, |entry| entry.index);
     let last_term = log.entries.last().map_or(state.applied().term, |entry| entry.term);
-    let term = last_term.max(log.hard_state.term);
-    let mut entries = Vec::new();
-    for (index, (kind, id)) in (last + 1..).zip(changes) {
+    let term = last_term.max(log.hard_state.term) + 1;
+    let data = lineage::stamp_entry(random);
+    let mut entries = vec![Entry { term, index: last + 1, kind: EntryKind::Normal, data }];
+    for (index, (kind, id)) in (last + 2..).zip(changes) {
         let member = raftpb::Member { id, ..Default::default() };
         let change =
             raftpb::ConfChange { id: 0, nonce: 0, kind: kind.into(), member: Some(member) };
@@ -361,6 +380,6 @@ fn new_cluster_batch(state: &StateMachine, log: &WalState, own_id: u64) -> WalBa
     }
 
     let commit = last + entries.len() as u64;
-    let hard_state = HardState { term, commit, ..log.hard_state };
+    let hard_state = HardState { term, vote: None, commit };
     WalBatch { hard_state: Some(hard_state), entries, ..WalBatch::default() }
 }

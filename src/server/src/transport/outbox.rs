@@ -264,7 +264,8 @@ mod tests {
     }
 
     fn commit_notice() -> Message {
-        Message { to: 2, from: 1, term: 1, payload: Payload::Committed { index: 1, term: 1 } }
+        let payload = Payload::Committed { index: 1, term: 1 };
+        Message { to: 2, from: 1, term: 1, payload, provenance: None }
     }
 
     /// The number of messages in the next batch; `None` if no batch is ready.

@@ -4,7 +4,10 @@ use crate::consensus::is_id_of;
 use bytes::Bytes;
 use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::raft_message::Payload as Wire;
-use detcd_raft::{ConfState, Entry, EntryKind, Index, Loss, Message, NodeId, Payload, RejectHint};
+use detcd_raft::{
+    ConfState, Entry, EntryKind, Index, Loss, Message, NodeId, Payload, Provenance, RejectHint,
+};
+use detcd_state::apply::lineage::{decode_anchor, encode_anchor};
 use detcd_state::apply::validation;
 use prost::Message as _;
 
@@ -19,7 +22,7 @@ pub(super) enum DecodeError {
 
 /// The approximate size of a message on the wire.
 pub(crate) fn size_bytes(message: &Message) -> usize {
-    const FIXED_BYTES: usize = 32;
+    const FIXED_BYTES: usize = 72;
     FIXED_BYTES
         + match &message.payload {
             Payload::Append { entries, .. } => entries.iter().map(Entry::size_bytes).sum(),
@@ -49,6 +52,7 @@ pub(super) fn is_bulk(payload: &Payload) -> bool {
         | Payload::HeartbeatResponse { .. }
         | Payload::Halted { .. }
         | Payload::BeyondLog { .. }
+        | Payload::Forked { .. }
         | Payload::ReadIndex { .. }
         | Payload::ReadIndexResponse { .. }
         | Payload::TimeoutNow => false,
@@ -57,8 +61,15 @@ pub(super) fn is_bulk(payload: &Payload) -> bool {
 
 /// Encodes a message without its sender and receiver, which are known from the stream.
 pub(crate) fn encode(message: Message) -> Bytes {
-    let payload = Some(encode_payload(message.payload));
-    pb::RaftMessage { term: message.term, payload }.encode_to_vec().into()
+    let Message { term, payload, provenance, .. } = message;
+    let wire = pb::RaftMessage {
+        term,
+        payload: Some(encode_payload(payload)),
+        anchor: provenance.map(|provenance| encode_anchor(provenance.anchor)),
+        stamp: provenance.and_then(|provenance| provenance.stamp),
+        is_sole_voter: provenance.is_some_and(|provenance| provenance.is_sole_voter),
+    };
+    wire.encode_to_vec().into()
 }
 
 fn encode_payload(payload: Payload) -> Wire {
@@ -100,6 +111,9 @@ fn encode_payload(payload: Payload) -> Wire {
             Wire::Heartbeat(pb::Heartbeat { commit, read_seq, matched_index, matched_term })
         }
         Payload::BeyondLog { index } => Wire::BeyondLog(index),
+        Payload::Forked { echo, is_leader } => {
+            Wire::Forked(pb::Forked { echo: Some(encode_anchor(echo)), is_leader })
+        }
         Payload::Halted { last_index } => Wire::Halted(pb::Halted { last_index }),
         Payload::HeartbeatResponse { read_seq } => {
             Wire::HeartbeatResponse(pb::HeartbeatResponse { read_seq })
@@ -121,9 +135,12 @@ fn encode_payload(payload: Payload) -> Wire {
 
 /// Decodes a message that was received on a stream from `from` to `to`.
 pub(super) fn decode(from: NodeId, to: NodeId, message: Bytes) -> Result<Message, DecodeError> {
-    let message = pb::RaftMessage::decode(message).map_err(|_| DecodeError::Invalid)?;
-    let payload = decode_payload(from, message.payload.ok_or(DecodeError::Invalid)?)?;
-    Ok(Message { from, to, term: message.term, payload })
+    let pb::RaftMessage { term, payload, anchor, stamp, is_sole_voter } =
+        pb::RaftMessage::decode(message).map_err(|_| DecodeError::Invalid)?;
+    let payload = decode_payload(from, payload.ok_or(DecodeError::Invalid)?)?;
+    let provenance =
+        anchor.map(|anchor| Provenance { anchor: decode_anchor(anchor), stamp, is_sole_voter });
+    Ok(Message { from, to, term, payload, provenance })
 }
 
 fn decode_payload(from: NodeId, payload: Wire) -> Result<Payload, DecodeError> {
@@ -164,6 +181,9 @@ fn decode_payload(from: NodeId, payload: Wire) -> Result<Payload, DecodeError> {
             Payload::Heartbeat { commit: wire.commit, read_seq: wire.read_seq, matched }
         }
         Wire::BeyondLog(index) => Payload::BeyondLog { index },
+        Wire::Forked(pb::Forked { echo, is_leader }) => {
+            Payload::Forked { echo: decode_anchor(echo.ok_or(DecodeError::Invalid)?), is_leader }
+        }
         Wire::Halted(wire) => Payload::Halted { last_index: wire.last_index },
         Wire::HeartbeatResponse(wire) => Payload::HeartbeatResponse { read_seq: wire.read_seq },
         Wire::Propose(wire) => {
@@ -256,7 +276,13 @@ mod tests {
 
     fn is_accepted_with_id(id: u64, op: Op) -> bool {
         let entries = vec![request::encode(id, &Identity::Anonymous, op)];
-        let message = Message { from: 1, to: 2, term: 1, payload: Payload::Propose { entries } };
+        let message = Message {
+            from: 1,
+            to: 2,
+            term: 1,
+            payload: Payload::Propose { entries },
+            provenance: None,
+        };
         decode(1, 2, encode(message)).is_ok()
     }
 

@@ -1,9 +1,9 @@
 //! `StateMachine`: the replicated state, and how it applies log entries.
 
-use super::operations;
 use super::outcome::{AuthEvent, LeaseEvent, Outcome, Response, RevisionChanges};
 use super::permission::Authorizer;
 use super::request::{self, Op};
+use super::{lineage, operations};
 use crate::alarm::Alarms;
 use crate::auth::identity::Identity;
 use crate::auth::users::AuthStore;
@@ -16,7 +16,7 @@ use crate::work::charge;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use detcd_proto::{Error, Result, etcdserverpb as api, raftpb};
-use detcd_raft::{Entry, EntryKind, Index, Term};
+use detcd_raft::{Anchor, Entry, EntryKind, Index, Lineage, Origin, Term, TermStart};
 use prost::Message;
 use sha1::{Digest, Sha1};
 use std::time::Duration;
@@ -58,6 +58,10 @@ pub struct ApplyingEntry {
     /// The feature version that the operation requires (see `operations`) or enables.
     pub feature_version: u32,
     position: Position,
+    /// Set if the entry begins a term.
+    term_start: Option<TermStart>,
+    /// The history's origin after the entry.
+    origin: Option<Origin>,
     now: Duration,
     outcome: Outcome,
     identity: Identity,
@@ -132,6 +136,8 @@ pub struct StateMachine {
     pub alarms: Alarms,
     /// Users, roles and permissions.
     pub auth: AuthStore,
+    /// The terms and stamps of the applied entries, as far as this member knows them.
+    pub lineage: Lineage,
     applied: Position,
     is_lost: bool,
     /// Whether an entry is partially applied.
@@ -178,6 +184,7 @@ impl StateMachine {
             members,
             alarms,
             auth: AuthStore::default(),
+            lineage: Lineage::default(),
             applied,
             is_lost: false,
             is_within_entry: false,
@@ -209,6 +216,16 @@ impl StateMachine {
     /// The last applied entry.
     pub fn applied(&self) -> Position {
         self.applied
+    }
+
+    /// Names the last applied entry across histories.
+    pub fn anchor(&self) -> Anchor {
+        self.lineage.anchor(self.applied.index, self.applied.term)
+    }
+
+    /// Whether `other` is known to belong to another history than the applied entries.
+    pub fn contradicts(&self, other: Anchor) -> bool {
+        self.lineage.contradicts(self.anchor(), other)
     }
 
     /// An order-independent hash of everything replicated. Deadlines are not part of it.
@@ -304,8 +321,7 @@ impl StateMachine {
         }
 
         let (id, identity, work) = match entry.kind {
-            // The empty entry that a leader appends at the start of its term.
-            EntryKind::Normal if entry.data.is_empty() => {
+            EntryKind::Normal if lineage::is_no_op(entry) => {
                 (0, Identity::Server, RemainingWork::Nothing)
             }
             EntryKind::Normal => {
@@ -333,18 +349,27 @@ impl StateMachine {
         let mut outcome = Outcome::of(id);
         // 1 is the initial feature version, which suffices for entries without an operation.
         let mut feature_version = 1;
+        let mut origin = self.lineage.origin;
         if let RemainingWork::Op(op) = &work {
             let operation = operations::of(op);
             outcome.op = operation.name;
             outcome.touches_data = operation.touches_data;
-            feature_version = operation.feature_version;
-            if let Op::ClusterVersion(version) = op {
-                feature_version = feature_version.max(version.feature_version);
-            }
+            feature_version = operations::feature_version_needed(op);
+            origin = lineage::origin_after(origin, &entry.data, op);
         }
 
         let position = Position { index: entry.index, term: entry.term };
-        Ok(ApplyingEntry { feature_version, position, now, outcome, identity, work })
+        let term_start = TermStart::of(self.applied.term, entry);
+        Ok(ApplyingEntry {
+            feature_version,
+            position,
+            term_start,
+            origin,
+            now,
+            outcome,
+            identity,
+            work,
+        })
     }
 
     /// Continues applying an entry, and returns the outcome once it is fully applied. Until then,
@@ -387,6 +412,10 @@ impl StateMachine {
         };
 
         self.is_within_entry = false;
+        self.lineage.origin = applying.origin;
+        if let Some(start) = applying.term_start {
+            self.lineage.push(start);
+        }
         let outcome = std::mem::replace(&mut applying.outcome, Outcome::of(0));
         Ok(Some(Outcome { result, ..outcome }))
     }

@@ -13,6 +13,7 @@
 //! - `outcome`: an entry's response, watch events and membership change.
 //! - `machine`: `StateMachine` itself.
 //! - `membership_log`: the membership after entries that are not applied yet.
+//! - `lineage`: the stamps and the origin, which tell two histories of a cluster apart.
 //! - `compatibility`: decides whether this build can interpret a checkpoint or an entry.
 //! - `snapshot`: converts the state machine to and from a checkpoint.
 //! - `buckets`: converts the state machine to and from etcd's database format, for backups.
@@ -22,6 +23,7 @@
 
 pub mod buckets;
 pub mod compatibility;
+pub mod lineage;
 pub(crate) mod machine;
 mod membership_log;
 pub mod operations;
@@ -35,4 +37,6 @@ pub use machine::{ApplyingEntry, InvalidEntry, Position, StateMachine};
 pub use membership_log::members_after;
 pub use outcome::{AuthEvent, LeaseEvent, Outcome, Response, RevisionChanges};
 pub use permission::Authorizer;
-pub use snapshot::{BadSection, Image, encode_sections, recorded_hash, recorded_members};
+pub use snapshot::{
+    BadSection, Image, encode_sections, recorded_hash, recorded_lineage, recorded_members,
+};

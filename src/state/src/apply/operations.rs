@@ -11,7 +11,7 @@ use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 /// The latest feature version that this build supports. It is incremented when an operation is
 /// added or changes its effect, or when members handle each other's messages or files differently.
 /// A feature version is not used until every member supports it.
-pub const FEATURE_VERSION: u32 = 8;
+pub const FEATURE_VERSION: u32 = 9;
 /// The feature version from which checkpoints do not list the keys attached to each lease.
 pub(crate) const LEASES_WITHOUT_KEYS: u32 = 8;
 /// The feature version from which a key whose lease was missing is attached to a later lease with
@@ -22,6 +22,17 @@ pub(crate) const INCREMENTAL_AUTH_HASH: u32 = 8;
 /// The feature version that allows negative lease IDs. A cluster may remain below it even though
 /// all members support it, for example for a day if one member was down at initial startup.
 pub const NEGATIVE_LEASE_IDS: u32 = 6;
+
+/// The feature version from which every member keeps the history's origin.
+pub(crate) const STAMPED_HISTORY: u32 = 9;
+
+/// The feature version that an operation requires or enables.
+pub(crate) fn feature_version_needed(op: &Op) -> u32 {
+    match op {
+        Op::ClusterVersion(version) => of(op).feature_version.max(version.feature_version),
+        _ => of(op).feature_version,
+    }
+}
 
 /// The properties of an operation that are checked or reported when it is proposed and applied.
 pub struct Operation<'a> {

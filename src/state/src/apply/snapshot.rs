@@ -1,6 +1,7 @@
 //! Converts the state machine to and from a checkpoint. The store's records are saved separately,
 //! and everything else is stored in named sections.
 
+use super::lineage;
 use super::machine::{Position, StateMachine};
 use super::operations::LEASES_WITHOUT_KEYS;
 use crate::alarm::Alarms;
@@ -11,7 +12,7 @@ use crate::membership::Members;
 use crate::mvcc::store::{STATE_HASH_VERSION, Store};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::AlarmResponse;
-use detcd_raft::ConfState;
+use detcd_raft::{ConfState, Lineage};
 use prost::Message;
 use std::fmt;
 
@@ -23,6 +24,8 @@ const AUTH: &str = "auth";
 /// The state hash, used to verify that a loaded state matches the saved one. Encoded as a 4-byte
 /// hash version followed by the 8-byte hash, both little-endian.
 const HASH: &str = "state-hash";
+/// Versions without stamps skip this section, and omit it from their own checkpoints.
+const LINEAGE: &str = "optional-lineage";
 pub(super) const KNOWN_SECTIONS: [&str; 5] = [LEASES, MEMBERS, ALARMS, AUTH, HASH];
 
 /// Invariant checks are skipped above this many records and leases, because they would stall a
@@ -77,6 +80,7 @@ impl StateMachine {
             encode_sections(&self.lessor, &self.members, &alarms, &self.auth.to_stored());
         let hash = [&STATE_HASH_VERSION.to_le_bytes()[..], &self.state_hash().to_le_bytes()];
         sections.push((HASH.to_string(), Bytes::from(hash.concat())));
+        sections.push((LINEAGE.to_string(), lineage::encode(&self.lineage)));
 
         Image {
             applied: self.applied(),
@@ -118,6 +122,7 @@ impl StateMachine {
             .map_err(|error| bad(ALARMS, error))?;
         let alarms = Alarms::restore(&alarms.alarms);
         let mut machine = StateMachine::at(applied, store, lessor, members, alarms);
+        machine.lineage = recorded_lineage(sections).ok_or_else(|| bad(LINEAGE, "malformed"))?;
 
         // This section is optional.
         if let Ok(auth) = section(sections, AUTH) {
@@ -169,6 +174,14 @@ pub fn recorded_hash(sections: &[(String, Bytes)]) -> Option<u64> {
 /// The members in these sections; `None` if they can't be decoded.
 pub fn recorded_members(sections: &[(String, Bytes)]) -> Option<Members> {
     Members::decode(section(sections, MEMBERS).ok()?).ok()
+}
+
+/// The lineage in these sections; `None` if it can't be decoded.
+pub fn recorded_lineage(sections: &[(String, Bytes)]) -> Option<Lineage> {
+    match section(sections, LINEAGE) {
+        Ok(stored) => lineage::decode(stored),
+        Err(_) => Some(lineage::unrecorded(&recorded_members(sections)?)),
+    }
 }
 
 fn section<'a>(sections: &'a [(String, Bytes)], name: &str) -> Result<&'a Bytes, BadSection> {

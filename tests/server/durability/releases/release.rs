@@ -162,7 +162,11 @@ async fn state_hash(peer_url: &str, log: &Replayed) -> Value {
     let header = Some(PeerHeader { cluster_id, to: member_id, ..PeerHeader::default() });
 
     let mut peer = PeerClient::connect(peer_url.to_string()).await.unwrap();
-    let response = peer.state_hash(StateHashRequest { header, index }).await.unwrap().into_inner();
+    let response = peer
+        .state_hash(StateHashRequest { header, index, anchor: None })
+        .await
+        .unwrap()
+        .into_inner();
 
     assert_eq!(response.index, index, "the member should have applied this entry");
     json!({"index": index, "version": response.version, "hash": format!("{:016x}", response.hash)})
