@@ -131,14 +131,14 @@ async fn rejoin_rejects_the_cluster_of_a_wiped_founder() {
         put(&url, "key", "other").await.unwrap();
     }
     let member = &cluster.members[second];
-    assert_rejected(rejoin(&url, member), &member.dir, "has never run in the cluster");
+    assert_rejected(rejoin(&url, member), &member.dir, "of another history");
 
     // Nor does a member that was added at the same peer URL. As in etcd, its ID is a hash of that
     // URL and the time in seconds, and a fast machine gets here within the same second.
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_ne!(add_member(&url, &member.peer_url, true).await, old_id);
     let members = ctl(&url, "member list");
-    assert_rejected(rejoin(&url, member), &member.dir, "has never run in the cluster");
+    assert_rejected(rejoin(&url, member), &member.dir, "of another history");
     assert_eq!(ctl(&url, "member list"), members);
 
     detcdutl().args(["set-aside", "move", "--data-dir"]).arg(&member.dir).run_ok();
@@ -163,7 +163,7 @@ async fn rejoin_rejects_the_cluster_of_a_wiped_majority() {
     }
 
     let member = &cluster.members[2];
-    assert_rejected(rejoin(&urls[0], member), &member.dir, "has never run in the cluster");
+    assert_rejected(rejoin(&urls[0], member), &member.dir, "of another history");
 
     detcdutl().args(["set-aside", "move", "--data-dir"]).arg(&member.dir).run_ok();
     follow_removal_advice(&urls[0], &rejoin(&urls[0], member).run().stderr);

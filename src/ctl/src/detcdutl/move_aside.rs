@@ -2,10 +2,13 @@
 
 use crate::detcdutl::read_only_disk::ReadOnlyDisk;
 use detcd_env::{Disk, RealDisk};
+use detcd_raft::{Lineage, Origin};
+use detcd_state::apply::lineage::lineage_after;
+use detcd_state::apply::recorded_lineage;
 use detcd_storage::manifest::Manifest;
 use detcd_storage::{
     FIRST_SEGMENT_BYTES, FORCE_FILE, StorageError, VoteFiles, Wal, WalMetadata, WalOptions,
-    wal_location,
+    replay_without_checkpoint, wal_location,
 };
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -103,6 +106,29 @@ impl MoveAside {
             }
         }
         None
+    }
+
+    /// The origin of the member's history, if its newest readable checkpoint or its WAL shows it.
+    pub(crate) async fn origin(&self) -> Option<Origin> {
+        let disk = ReadOnlyDisk::default();
+        let dir = self.member_dir().ok()?.join("runs");
+        let mut applied_index = 0;
+        for sequence in Manifest::sequences(&disk, &dir).await.unwrap_or_default() {
+            let Ok(manifest) = Manifest::load(&disk, &dir, sequence).await else { continue };
+            if let Some(origin) = recorded_lineage(&manifest.sections)?.origin {
+                return Some(origin);
+            }
+            applied_index = manifest.applied_index;
+            break;
+        }
+
+        // The entry that decides the origin may be newer than any checkpoint.
+        let log = replay_without_checkpoint(&disk, &self.wal_dir().ok()?).await.ok()?;
+        if log.base.index > applied_index {
+            return None;
+        }
+        let committed = log.entries.iter().filter(|entry| entry.index <= log.hard_state.commit);
+        lineage_after(Lineage::default(), 0, committed).origin
     }
 
     /// Whether the directory holds the data of an etcd member.

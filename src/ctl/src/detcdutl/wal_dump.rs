@@ -7,7 +7,8 @@ use clap::{ArgGroup, Args, Subcommand};
 use detcd_env::RealDisk;
 use detcd_env::escape::printable;
 use detcd_proto::raftpb;
-use detcd_raft::{Entry, EntryKind, HardState};
+use detcd_raft::{Entry, EntryKind, HardState, Stamp, stamp_of};
+use detcd_state::apply::lineage::is_no_op;
 use detcd_state::apply::request::try_decode;
 use detcd_storage::{End, Record, SegmentHeader, Step, etcd_wal, wal_location, walk};
 use prost::Message;
@@ -181,7 +182,7 @@ impl<W: Write> Printer<W> {
             "segment": segment.name.file_name(), "offset": offset, "batch": batch,
         });
         match data {
-            EntryData::Empty => {}
+            EntryData::NoOp(stamp) => line["stamp"] = format!("{stamp:x}").into(),
             EntryData::Request { id, value } => {
                 line["id"] = format!("{id:x}").into();
                 line["request"] = value.to_json();
@@ -215,8 +216,8 @@ impl<W: Write> Printer<W> {
 
 /// The decoded data of an entry.
 enum EntryData {
-    /// The empty entry that a leader appends at the start of its term.
-    Empty,
+    /// The entry that a leader appends at the start of its term.
+    NoOp(Stamp),
     Request {
         id: u64,
         value: DisplayValue,
@@ -228,7 +229,7 @@ enum EntryData {
 impl EntryData {
     fn of(entry: &Entry) -> EntryData {
         let data = match entry.kind {
-            _ if entry.data.is_empty() => Ok(EntryData::Empty),
+            _ if is_no_op(entry) => Ok(EntryData::NoOp(stamp_of(&entry.data))),
             EntryKind::Normal => try_decode(&entry.data).map(|decoded| {
                 let value = decoded.op.as_ref().map_or(DisplayValue::Fields(Vec::new()), request);
                 EntryData::Request { id: decoded.id, value }
@@ -243,7 +244,7 @@ impl EntryData {
 impl std::fmt::Display for EntryData {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            EntryData::Empty => f.write_str("(empty: new leader's no-op)"),
+            EntryData::NoOp(stamp) => write!(f, "(new leader's no-op, stamp {stamp:x})"),
             EntryData::Request { id, value } => write!(f, "ID={id:x} {value}"),
             EntryData::Change(value) => write!(f, "{value}"),
             EntryData::Unknown(error) => write!(f, "(cannot decode: {error})"),

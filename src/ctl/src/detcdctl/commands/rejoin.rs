@@ -7,7 +7,6 @@
 //! cluster has accepted the new member, which is a learner until it has caught up, so no step
 //! endangers the quorum.
 
-use crate::detcdctl::commands::snapshot::Download;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::probe::{Probe, probe_cluster};
@@ -20,6 +19,7 @@ use detcd_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberRemoveRequest,
 };
+use detcd_raft::Origin;
 use detcd_storage::{StorageError, WalMetadata};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -106,8 +106,8 @@ enum RejoinError {
     )]
     OtherMember { own: u64, steps: NextSteps },
     #[error(
-        "this data directory belongs to member {own:x}, which has never run in the cluster at \
-         --endpoints. That cluster may have been started anew on empty disks, so this directory \
+        "this data directory belongs to member {own:x} of another history than the cluster at \
+         --endpoints. That cluster was restored or started anew on empty disks, so this directory \
          may hold data that it lacks: see docs/runbooks/disaster.md. Nothing was changed. To join \
          that cluster without this data, {steps}"
     )]
@@ -183,7 +183,8 @@ pub(super) async fn rejoin(args: Rejoin, peer_urls: Vec<String>, options: &Optio
         .collect::<std::result::Result<Vec<_>, _>>()
         .map_err(|error| Failure::usage(format!("bad --peer-urls: {error}")))?;
     let mut client = options.connect().await?;
-    check_is_detcd(options).await?;
+    let probes = probe_cluster(options).await?;
+    check_is_detcd(&probes)?;
 
     // Lock first, so that a concurrent run can't change the members after they are listed. The
     // linearizable request proves that the cluster has a quorum.
@@ -198,7 +199,10 @@ pub(super) async fn rejoin(args: Rejoin, peer_urls: Vec<String>, options: &Optio
     }
     let owner = directories.owner().await;
     let replaced = match owner {
-        Some(owner) => check_owner(owner, &listed, at_urls, &mut client, options).await?,
+        Some(owner) => {
+            let origins = directories.origin().await.zip(origin_of_leader(&probes));
+            check_owner(owner, origins, &listed, at_urls)?
+        }
         None if locks.is_none() => return Err(RejoinError::DirectoryInUse.into()),
         None => check_no_owner(directories, &listed.members, at_urls, options).await?,
     };
@@ -255,10 +259,15 @@ async fn replace(
 }
 
 /// Checks that the cluster does not run etcd. Every client port of detcd serves these pages.
-async fn check_is_detcd(options: &Options) -> Result<()> {
-    let probes = probe_cluster(options).await?;
+fn check_is_detcd(probes: &[Probe]) -> Result<()> {
     let is_detcd = probes.iter().any(|probe| probe.version.is_some() || probe.page.is_some());
     if is_detcd { Ok(()) } else { Err(RejoinError::NotDetcd.into()) }
+}
+
+/// The origin of the history that has a leader. A member of another history has none.
+fn origin_of_leader(probes: &[Probe]) -> Option<Origin> {
+    let pages = probes.iter().filter_map(|probe| probe.page.as_ref());
+    pages.filter(|page| page.leader != "0").find_map(|page| page.origin.as_ref()?.parse().ok())
 }
 
 /// Whether `member` is a learner that has never started, as an interrupted run leaves it. A member
@@ -315,27 +324,33 @@ async fn finish_running(
 }
 
 /// Checks that the directory, which belongs to `owner`, fits the cluster and the member at the
-/// given peer URLs. Returns the member to remove.
-async fn check_owner<'a>(
+/// given peer URLs. `origins` are those of the directory and the cluster, if both are known.
+/// Returns the member to remove.
+fn check_owner<'a>(
     owner: WalMetadata,
+    origins: Option<(Origin, Origin)>,
     listed: &'a MemberListResponse,
     at_urls: Option<&'a Member>,
-    client: &mut Client,
-    options: &Options,
 ) -> Result<Option<&'a Member>> {
     let own = owner.member_id;
     let steps = NextSteps::new(/* needs_move */ true, at_urls);
-
-    // A majority of the initial members that restart on empty disks form a new cluster with the
-    // same IDs. It lists this member, but without the name that a member publishes when it starts.
-    if at_urls.is_some_and(|member| !member.is_learner && member.name.is_empty()) {
-        return Err(RejoinError::OtherHistory { own, steps }.into());
-    }
 
     let cluster_id = listed.header.unwrap_or_default().cluster_id;
     if owner.cluster_id != cluster_id {
         let own = owner.cluster_id;
         return Err(RejoinError::OtherCluster { listed: cluster_id, own, steps }.into());
+    }
+
+    // Members that restart on empty disks form a new cluster with the same IDs. Without stamps, the
+    // only sign is that it lacks the name that this member published when it first started.
+    let is_other_history = match origins {
+        None | Some((Origin::Unstamped, Origin::Unstamped | Origin::Upgraded(_))) => {
+            at_urls.is_some_and(|member| !member.is_learner && member.name.is_empty())
+        }
+        Some((own, listed)) => own.conflicts_with(listed),
+    };
+    if is_other_history {
+        return Err(RejoinError::OtherHistory { own, steps }.into());
     }
 
     match (listed.members.iter().find(|member| member.id == own), at_urls) {
@@ -349,8 +364,7 @@ async fn check_owner<'a>(
             Err(RejoinError::OtherMember { own, steps }.into())
         }
         // An earlier run, an operator or `--force-new-cluster` may have removed the owner.
-        (None, Some(_) | None) if was_removed(own, client, options).await? => Ok(at_urls),
-        (None, Some(_) | None) => Err(RejoinError::OtherHistory { own, steps }.into()),
+        (None, Some(_) | None) => Ok(at_urls),
     }
 }
 
@@ -376,18 +390,6 @@ async fn check_no_owner<'a>(
             Err(RejoinError::NoOwner(NextSteps::new(/* needs_move */ false, at_urls)).into())
         }
     }
-}
-
-/// Whether the cluster has once removed member `id`. A founder that restarts on an empty disk has
-/// the same cluster ID and may reach any term and index, but knows none of the added members.
-///
-/// Clients can see removed IDs only in a snapshot, whose `members_removed` bucket stores each
-/// directly before the value `removed`. Searching the stream needs no disk space.
-async fn was_removed(id: u64, client: &mut Client, options: &Options) -> Result<bool> {
-    println!("Reading a snapshot to check that member {id:x} was removed from this cluster.");
-
-    let download = Download::start_with_retries(client, options).await?;
-    download.contains(format!("{id:x}removed").as_bytes()).await
 }
 
 /// Checks that no member is down. If neither the directory nor the peer URLs identify the old

@@ -8,6 +8,7 @@ use crate::detcdctl::doctor::finding::{Finding, Report};
 use crate::detcdctl::probe::metrics::Metrics;
 use crate::detcdctl::probe::{Probe, Responses};
 use detcd_client::MemberProblem;
+use detcd_env::escape::printable;
 use detcd_net::tls::DateError;
 use detcd_proto::etcdserverpb::AlarmType;
 use detcd_timeline::diagnosis::Diagnosis;
@@ -84,6 +85,7 @@ pub(crate) fn diagnose(
     }
 
     check_differences(probes, &mut report);
+    check_forks(probes, &mut report);
     check_two_leaders(probes, &mut report);
     check_foreign_members(probes, &mut report);
     check_cluster_size(probes, &mut report);
@@ -240,6 +242,39 @@ fn check_foreign_members(probes: &[Probe], report: &mut Report) {
                   set-aside move), and restore the backup on each. To keep the running cluster \
                   instead, have that peer rejoin it.";
     report.add(Broken, "docs/runbooks/disaster.md", message, remedy);
+}
+
+/// Reports the first member that has found peers with another history, and what each side holds.
+fn check_forks(probes: &[Probe], report: &mut Report) {
+    let name_of = |id: &str| {
+        let is_named = |probe: &&Probe| {
+            let listed = probe.member.as_ref().map(|member| member.id);
+            listed.or(probe.own_id()).is_some_and(|own| format!("{own:x}") == id)
+        };
+        probes
+            .iter()
+            .find(is_named)
+            .map_or(format!("member {}", printable(id)), |it| it.name().to_string())
+    };
+
+    for probe in probes {
+        let Some(page) = probe.page.as_ref().filter(|page| !page.forked_peers.is_empty()) else {
+            continue;
+        };
+        let others = page.forked_peers.iter();
+        let others: Vec<String> =
+            others.map(|(id, commit)| format!("{} (up to entry {commit})", name_of(id))).collect();
+        let message = format!(
+            "The cluster has two histories: {} holds one (up to entry {}), which differs from that \
+             of {}.",
+            probe.name(),
+            page.commit,
+            others.join(" and ")
+        );
+        let remedy = "Keep all data directories. Save each history with `detcdctl snapshot save` \
+                      or, from a stopped member, `detcdutl salvage --backup`, and choose one.";
+        return report.add(Broken, CORRUPTION, message, remedy);
+    }
 }
 
 /// Reports two members that name different leaders for the same term. Raft allows only one, so

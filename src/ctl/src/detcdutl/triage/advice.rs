@@ -33,8 +33,9 @@ pub(super) fn print_verdict(reports: &[Report]) {
             println!("best     none: no directory has data");
             println!("next     Examine the other members, or restore a backup.");
         }
-        Verdict::SeveralHistories => {
+        Verdict::SeveralHistories(histories) => {
             println!("best     unknown: these directories have different histories");
+            print_histories(&histories);
             println!("lost     the writes of each history that you do not choose");
             println!("next     Save each member's keys by running this on its machine:");
             print_backup_commands(reports);
@@ -90,6 +91,33 @@ pub(super) fn print_verdict(reports: &[Report]) {
             if let Some(other) = newest_intact(reports) {
                 print_force_new_cluster("or", other);
             }
+        }
+    }
+}
+
+/// Prints what each history holds, and where it forks from the first one.
+fn print_histories(histories: &[Vec<&Report>]) {
+    let first = histories[0][0];
+    for (number, reports) in (1..).zip(histories) {
+        println!("history  {number} of {}:", histories.len());
+        for report in reports {
+            println!("           {report}, up to {}", report.intact);
+        }
+
+        let longest = reports[0];
+        if number == 1 {
+            continue;
+        } else if longest.cluster_id != first.cluster_id {
+            println!("fork     history {number} belongs to another cluster than history 1");
+        } else if let Some(shared) = longest.history.last_shared(&first.history) {
+            println!(
+                "fork     after entry {shared}: history 1 has {} later entries, and history \
+                 {number} has {}",
+                first.intact.index.saturating_sub(shared),
+                longest.intact.index.saturating_sub(shared)
+            );
+        } else {
+            println!("fork     histories 1 and {number} have no known entry in common");
         }
     }
 }

@@ -4,6 +4,7 @@
 //! file. The `Verdict` depends only on the reports.
 
 mod advice;
+mod history;
 mod report;
 mod verdict;
 
@@ -14,7 +15,7 @@ use report::Report;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// The size limit of a saved file. One report takes less than a kilobyte.
+/// The size limit of a saved file. One report takes about 100 bytes for each past election.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Compare data directories after a disaster and recommend a recovery procedure.

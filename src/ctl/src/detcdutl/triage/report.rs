@@ -1,5 +1,6 @@
 //! `Report`: what triage needs to know about one data directory.
 
+use super::history::History;
 use crate::detcdutl::stopped_member::{Access, OpenError, StoppedMember};
 use detcd_env::escape::printable;
 use detcd_raft::{EntryKind, Index, Loss, Term};
@@ -27,8 +28,9 @@ pub(super) struct Report {
     pub(super) readable: Position,
     /// The number of readable entries up to `readable`, excluding any gaps in the log.
     pub(super) readable_count: u64,
-    /// The highest index that is known to be committed, up to `intact`.
-    pub(super) commit: Index,
+    /// The committed entries, up to `intact`. A report saved by 1.0.0 has none.
+    #[serde(default)]
+    pub(super) history: History,
     /// The highest index that the member is known to have had.
     pub(super) last_index: Index,
     pub(super) condition: Condition,
@@ -64,7 +66,7 @@ impl Report {
     pub(super) async fn read(root: &Path) -> Result<Report, OpenError> {
         let StoppedMember { dir, votes, found } = StoppedMember::open(root, Access::Read).await?;
         let intact = found.last_kept_entry();
-        let commit = found.commit();
+        let history = History::of(&found);
         let halt_file = dir.vote_dir().join(HALT_FILE);
         let is_outdated =
             std::fs::read(&halt_file).is_ok_and(|text| text.starts_with(LOST_ENTRIES.as_bytes()));
@@ -90,7 +92,7 @@ impl Report {
             intact: intact.into(),
             readable: log.last().into(),
             readable_count: log.entry_count(),
-            commit,
+            history,
             last_index,
             condition,
             has_corrupt_data_files: readable.last_kept_entry() > intact,

@@ -1,6 +1,7 @@
 //! `Verdict`: selects the disaster recovery procedure that preserves the most writes.
 
 use super::report::{Condition, Report};
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 #[derive(Debug, PartialEq)]
@@ -8,7 +9,8 @@ pub(super) enum Verdict<'a> {
     /// No directory contains any log entries.
     NothingLeft,
     /// Each directory may have writes that the others lack. Only the operator can choose.
-    SeveralHistories,
+    /// Holds the directories of each history.
+    SeveralHistories(Vec<Vec<&'a Report>>),
     /// According to the logs, a quorum of voters has lost nothing, so a normal restart is enough.
     /// Holds the report of the member with the newest log.
     Restart(&'a Report),
@@ -25,11 +27,9 @@ pub(super) enum Verdict<'a> {
 impl Verdict<'_> {
     /// Chooses the recovery. It prefers a normal restart, and otherwise keeps the most entries.
     pub(super) fn of(reports: &[Report]) -> Verdict<'_> {
-        // This visits each pair in both orders.
-        for one in reports {
-            if reports.iter().any(|other| contradicts(one, other)) {
-                return Verdict::SeveralHistories;
-            }
+        let histories = group_by_history(reports);
+        if histories.len() > 1 {
+            return Verdict::SeveralHistories(histories);
         }
 
         let newest = newest_intact(reports);
@@ -59,14 +59,30 @@ pub(super) fn newest_intact(reports: &[Report]) -> Option<&Report> {
     startable.max_by_key(|report| (report.intact, report.condition))
 }
 
-/// Whether there is evidence that `one` does not continue the history of `other`.
-fn contradicts(one: &Report, other: &Report) -> bool {
-    // A leader has all entries that were committed before its term, and appends after them.
-    let lacks_committed = one.intact.term > other.intact.term && one.intact.index <= other.commit;
-    // A member halts when its committed entries conflict with its cluster's, so it differs from a
-    // member that kept running. If both have halted, they may still agree with each other.
-    let has_halted_alone = one.has_halted && !other.has_halted;
-    one.cluster_id != other.cluster_id || has_halted_alone || lacks_committed
+/// Sorts the directories into histories, each beginning with its longest log. A directory that ends
+/// before a fork goes with the first history that continues it.
+fn group_by_history(reports: &[Report]) -> Vec<Vec<&Report>> {
+    let mut longest_first: Vec<&Report> = reports.iter().collect();
+    longest_first.sort_by_key(|report| Reverse(report.history.index));
+
+    let mut histories: Vec<Vec<&Report>> = Vec::new();
+    for report in longest_first {
+        let fits = |history: &&mut Vec<&Report>| !history.iter().any(|other| differ(report, other));
+        match histories.iter_mut().find(fits) {
+            Some(history) => history.push(report),
+            None => histories.push(vec![report]),
+        }
+    }
+    histories
+}
+
+/// Whether there is evidence that two directories hold different histories.
+fn differ(one: &Report, other: &Report) -> bool {
+    // Data from before stamps may not show a fork that a leader has proven. A member that halted
+    // for it differs from one that kept running, but two halted members may agree.
+    one.cluster_id != other.cluster_id
+        || one.history.contradicts(&other.history)
+        || one.has_halted != other.has_halted
 }
 
 /// Whether a majority of the voters that `newest` lists can restart without having lost entries.
@@ -84,6 +100,7 @@ fn has_complete_quorum(reports: &[Report], newest: &Report) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::detcdutl::triage::history::History;
 
     /// An intact member of a three-member cluster, with its whole log committed.
     fn member(member_id: u64, term: u64, index: u64) -> Report {
@@ -93,7 +110,7 @@ mod tests {
             intact: (term, index).into(),
             readable: (term, index).into(),
             readable_count: index,
-            commit: index,
+            history: History { index, term, ..History::default() },
             ..Report::default()
         }
     }
@@ -119,7 +136,11 @@ mod tests {
 
     #[test]
     fn higher_term_is_preferred_over_longer_uncommitted_log() {
-        let deposed = Report { commit: 50, condition: Condition::Recovering, ..member(1, 2, 200) };
+        let deposed = Report {
+            history: member(1, 2, 50).history,
+            condition: Condition::Recovering,
+            ..member(1, 2, 200)
+        };
         let reports = [member(2, 3, 60), deposed];
         assert_eq!(Verdict::of(&reports), Verdict::ForceNewCluster(&reports[0]));
     }
@@ -168,7 +189,23 @@ mod tests {
         let restored = Report { cluster_id: 7, ..member(2, 2, 300) };
         let halted = Report { has_halted: true, ..member(2, 2, 100) };
         for other in [forced_while_lagging, restored, halted] {
-            assert_eq!(Verdict::of(&[member(1, 2, 200), other]), Verdict::SeveralHistories);
+            let reports = [member(1, 2, 200), other];
+            assert!(matches!(Verdict::of(&reports), Verdict::SeveralHistories(_)), "{reports:?}");
         }
+    }
+
+    #[test]
+    fn stamps_separate_histories_with_the_same_terms() {
+        let stamped = |id, index, stamp| {
+            let mut report = member(id, 2, index);
+            report.history.terms = vec![(1, 1, 0), (4, 2, stamp)];
+            report
+        };
+        let reports = [stamped(1, 25, 7), stamped(2, 24, 7), stamped(3, 200, 8)];
+        let [first, second, old] = &reports;
+
+        let histories = vec![vec![old], vec![first, second]];
+        assert_eq!(Verdict::of(&reports), Verdict::SeveralHistories(histories));
+        assert_eq!(old.history.last_shared(&first.history), Some(3));
     }
 }
