@@ -5,8 +5,8 @@ use crate::tools::{cargo_deb, require, work};
 use std::path::PathBuf;
 use xshell::{Shell, cmd};
 
-/// 1.0.0-rc.2.
-const COMMIT: &str = "e631056fb460ca8425b14ea30826be9aa3c43671";
+/// 1.0.0.
+const COMMIT: &str = "38915207376ac2acc13ce8ebab7b19028f87b4d0";
 
 /// Builds the previous release's binaries without optimization and returns their directory.
 pub(crate) fn build(sh: &Shell) -> Result<PathBuf> {

@@ -6,6 +6,7 @@ use crate::support::client::{
     channel, get_request, kv, put, serializable_get, wait_writable, with_timeout,
 };
 use crate::support::timeouts::TIMEOUT;
+use crate::support::tools::{doctor, output_of, salvage};
 use bytes::Bytes;
 use detcd_env::{Disk, RealDisk};
 use detcd_proto::etcdserverpb as pb;
@@ -192,6 +193,31 @@ async fn divergent_member_is_detected_and_rebuilt() {
         read_value(&cluster.endpoints()[2], get_request(KEY)).await.unwrap(),
         ORIGINAL_VALUE
     );
+}
+
+#[tokio::test]
+async fn divergent_state_is_set_aside_until_an_operator_removes_it() {
+    let mut cluster = start_with_checkpoints(&[]).await;
+    kill_and_wait_for_quorum(&mut cluster, 2).await;
+    let dir = cluster.members[2].dir.clone();
+    tamper_with_checkpoint(&dir, KEY, FORGED_VALUE, StateHash::Remove).await;
+    cluster.spawn(2).unwrap();
+    wait_for_rebuild(&cluster, 2).await;
+
+    let url = &cluster.members[0].client_url;
+    let is_reported = || doctor(url).contains("has set aside");
+    eventually_async(TIMEOUT, "doctor reports the copy", async || is_reported()).await;
+    let flag = format!("--data-dir={}", dir.display());
+    assert!(output_of("detcdutl", &["set-aside", "list", &flag]).contains("diverged"));
+
+    // The copy is a data directory, with the state that was replaced.
+    let backup = dir.with_extension("db");
+    salvage(&dir.join("set-aside/repair-1"), &["--backup", backup.to_str().unwrap()]);
+    let saved = std::fs::read(backup).unwrap();
+    assert!(saved.windows(FORGED_VALUE.len()).any(|bytes| bytes == FORGED_VALUE.as_bytes()));
+
+    output_of("detcdutl", &["set-aside", "remove", &flag]);
+    eventually_async(TIMEOUT, "the finding clears", async || !is_reported()).await;
 }
 
 #[tokio::test]

@@ -3,3 +3,4 @@
 pub(crate) mod migration;
 pub(crate) mod monitoring;
 pub(crate) mod upgrade;
+pub(crate) mod upgraded_histories;
