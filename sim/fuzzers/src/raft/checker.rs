@@ -386,7 +386,7 @@ impl Checker {
     /// Checks an outgoing message against the rule of one vote per term. A vote request counts as a
     /// vote for its sender.
     pub(crate) fn sent(&mut self, message: &Message) -> Result<(), Violation> {
-        let Message { from, to, term, ref payload } = *message;
+        let Message { from, to, term, ref payload, .. } = *message;
         let candidate = match payload {
             Payload::VoteResponse { granted: true } => to,
             Payload::Vote { .. } => from,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use detcd_raft::{
-    ConfState, Entry, HardState, Index, Loss, Message, NodeId, Recovered, Term, Write,
+    ConfState, Entry, HardState, Index, Lineage, Loss, Message, NodeId, Recovered, Term, Write,
 };
 
 use sim_machine::random::SimRng;
@@ -13,6 +13,7 @@ use sim_machine::random::SimRng;
 pub(crate) struct Manifest {
     pub(crate) index: Index,
     pub(crate) term: Term,
+    pub(crate) lineage: Lineage,
     pub(crate) conf: ConfState,
     pub(crate) removed: BTreeSet<NodeId>,
 }
@@ -69,7 +70,7 @@ impl Image {
     /// checkpoint's last entry, the checkpoint's index and term are given as the start of the log,
     /// and `RaftCore` decides which entries to keep.
     pub(crate) fn recover(&self) -> Recovered {
-        let Manifest { index, term, ref conf, ref removed } = self.manifest;
+        let Manifest { index, term, ref lineage, ref conf, ref removed } = self.manifest;
         let is_consistent = self.base <= index && self.term(index) == Some(term);
         let (snapshot_index, snapshot_term) =
             if is_consistent { (self.base, self.base_term) } else { (index, term) };
@@ -78,6 +79,7 @@ impl Image {
             loss: self.loss,
             conf_state: conf.clone(),
             removed: removed.clone(),
+            lineage: lineage.clone(),
             snapshot_index,
             snapshot_term,
             entries: self.entries.clone(),

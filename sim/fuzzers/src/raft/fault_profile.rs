@@ -9,6 +9,8 @@ pub(crate) struct FaultProfile {
     pub(crate) initial_members: u64,
     /// Whether the group starts with a learner, whose ID follows those of the voters.
     pub(crate) has_learner: bool,
+    /// Whether each start of a member may run a version without stamps.
+    pub(crate) mixes_versions: bool,
     pub(crate) pre_vote: bool,
     pub(crate) check_quorum: bool,
     pub(crate) drop_per_mille: u64,
@@ -44,6 +46,7 @@ impl FaultProfile {
         FaultProfile {
             initial_members: *rng.pick(&[1, 2, 3, 3, 3, 4, 5]),
             has_learner: false,
+            mixes_versions: false,
             pre_vote: rng.chance(700),
             check_quorum: rng.chance(700),
             drop_per_mille: *rng.pick(&[0, 0, 20, 200]),

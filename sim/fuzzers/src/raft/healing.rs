@@ -116,22 +116,7 @@ impl Group {
     pub(super) fn describe(&self) -> String {
         let mut text = String::new();
         for (id, member) in &self.members {
-            let line = match &member.core {
-                None => format!("\n  {id}: down"),
-                Some(core) => format!(
-                    "\n  {id}: {:?} {:?} log {}..{}/{} persisted {} applied {} {:?} {:?}",
-                    core.role(),
-                    core.hard_state(),
-                    core.first_index(),
-                    core.last_index(),
-                    core.last_term(),
-                    core.persisted_index(),
-                    core.applied_index(),
-                    core.conf_state(),
-                    core.progress(),
-                ),
-            };
-            text.push_str(&line);
+            text.push_str(&format!("\n  {id}: {}", member.describe()));
         }
         text
     }

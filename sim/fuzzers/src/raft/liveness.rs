@@ -264,8 +264,7 @@ impl Group {
     /// A member with an empty disk joins as a voter, or as a learner that may then be promoted.
     fn check_member_addition(&mut self, leader: NodeId) -> Result<(), Violation> {
         let id = self.members.len() as NodeId + 1;
-        let config = self.generate_config(id);
-        self.members.insert(id, Member::new(config));
+        self.members.insert(id, Member::generate(&self.profile, &mut self.rng, id));
         self.start(id)?;
 
         let mut as_learner = self.running(leader).conf_state().clone();

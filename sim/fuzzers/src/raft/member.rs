@@ -3,9 +3,15 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use detcd_raft::{ConfChange, Config, Entry, EntryKind, Index, NodeId, RaftCore, SoftState, Term};
+use detcd_raft::{
+    ConfChange, ConfState, Config, Entry, EntryKind, Index, Lineage, Message, NodeId, Origin,
+    RaftCore, Recovered, SoftState, Term, TermStart, stamp_of,
+};
 
+use crate::raft::checker::BOOTSTRAP_INDEX;
 use crate::raft::disk::{Disk, Manifest};
+use crate::raft::fault_profile::FaultProfile;
+use crate::raft::{ELECTION_TICKS, HEARTBEAT_TICKS, UNCOMMITTED_BYTES_MAX};
 use sim_machine::random::SimRng;
 
 /// A received snapshot awaiting installation.
@@ -38,6 +44,10 @@ pub(crate) struct PendingRead {
 /// One member of the group. `core` is `None` while it is down.
 pub(crate) struct Member {
     pub(crate) config: Config,
+    mixes_versions: bool,
+    /// Whether the running version has stamps. If not, it begins its terms with an empty entry, and
+    /// neither sends, reads nor stores stamps, like detcd 1.0.0.
+    pub(crate) has_stamps: bool,
     pub(crate) core: Option<RaftCore>,
     pub(crate) disk: Disk,
     /// The state machine: only its position and configuration matter here.
@@ -58,9 +68,12 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    pub(crate) fn new(config: Config) -> Member {
+    /// Generates a member with an empty disk, without starting it.
+    pub(crate) fn generate(profile: &FaultProfile, rng: &mut SimRng, id: NodeId) -> Member {
         Member {
-            config,
+            config: generate_config(profile, rng, id),
+            mixes_versions: profile.mixes_versions,
+            has_stamps: true,
             core: None,
             disk: Disk::default(),
             machine: Manifest::default(),
@@ -86,9 +99,21 @@ impl Member {
 
     /// Starts the member from the durable contents of its disk.
     pub(crate) fn start(&mut self, seed: u64) {
-        let config = Config { seed, ..self.config.clone() };
-        let core = RaftCore::new(config, self.disk.image.recover());
-        self.machine = self.disk.image.manifest.clone();
+        self.start_from(self.disk.image.recover(), seed);
+    }
+
+    /// Like `start`, for a caller that has already read the disk.
+    pub(crate) fn start_from(&mut self, mut recovered: Recovered, seed: u64) {
+        let mut config = Config { seed, ..self.config.clone() };
+        self.has_stamps = !self.mixes_versions || seed.is_multiple_of(2);
+        if !self.has_stamps {
+            config.stamp_entry = |_| Bytes::new();
+            recovered.lineage = Lineage::default();
+        }
+
+        let lineage = recovered.lineage.clone();
+        let core = RaftCore::new(config, recovered);
+        self.machine = Manifest { lineage, ..self.disk.image.manifest.clone() };
         self.dispatched = self.machine.index;
         self.last_written = core.last_index();
         self.soft_state = SoftState { term: core.term(), ..SoftState::default() };
@@ -103,6 +128,13 @@ impl Member {
         self.applying.clear();
         self.install = None;
         self.reads.clear();
+    }
+
+    /// Removes what this member's version does not know from a message that it sends or receives.
+    pub(crate) fn strip_unknown_fields(&self, message: &mut Message) {
+        if !self.has_stamps {
+            message.provenance = None;
+        }
     }
 
     /// Advances the member's clock, if it is running.
@@ -123,12 +155,40 @@ impl Member {
             || self.install.is_some()
     }
 
+    /// Describes the member on one line, for failure messages.
+    pub(crate) fn describe(&self) -> String {
+        let Some(core) = &self.core else { return "down".to_string() };
+        format!(
+            "{:?} {:?} log {}..{}/{} persisted {} applied {} {:?} {:?}",
+            core.role(),
+            core.hard_state(),
+            core.first_index(),
+            core.last_index(),
+            core.last_term(),
+            core.persisted_index(),
+            core.applied_index(),
+            core.conf_state(),
+            core.progress(),
+        )
+    }
+
     /// Applies up to `count` entries and returns the number of membership changes among them.
     pub(crate) fn apply(&mut self, count: usize) -> u64 {
         let Some(core) = &mut self.core else { return 0 };
         let mut changes = 0;
         for _ in 0..count {
             let Some(entry) = self.applying.pop_front() else { break };
+            if self.has_stamps {
+                let lineage = &mut self.machine.lineage;
+                lineage.record(self.machine.term, &entry);
+                if self.mixes_versions {
+                    lineage.origin = Some(Origin::Unstamped);
+                } else if entry.index == BOOTSTRAP_INDEX + 1 {
+                    lineage.origin = Some(Origin::Founded(stamp_of(&entry.data)));
+                }
+                core.set_origin(lineage.origin.expect("the first entry should set the origin"));
+            }
+
             self.machine.index = entry.index;
             self.machine.term = entry.term;
             if entry.kind == EntryKind::ConfChange {
@@ -165,8 +225,13 @@ impl Member {
         let pending = self.install.as_mut()?;
         let from = pending.from;
 
+        if !self.has_stamps {
+            pending.state.lineage = Lineage::default();
+        }
+
         if !pending.prepared {
-            pending.prepared = core.prepare_install(pending.state.index, pending.state.term);
+            let Manifest { index, term, ref lineage, .. } = pending.state;
+            pending.prepared = core.prepare_install(index, term, lineage);
             if !pending.prepared {
                 self.install = None;
                 return Some(FinishedInstall { from, installed: false });
@@ -183,13 +248,72 @@ impl Member {
         let core = self.core.as_mut().expect("checked above");
 
         let PendingInstall { state, sender_term, .. } = self.install.take().expect("checked above");
-        let Manifest { index, term, ref conf, ref removed } = state;
+        let Manifest { index, term, lineage, conf, removed } = state.clone();
         self.disk.put_manifest(state.clone());
-        core.install_snapshot(index, term, conf.clone(), removed.clone(), sender_term);
+        core.install_snapshot(index, term, lineage, conf, removed, sender_term);
         self.dispatched = index;
         self.last_written = core.last_index();
         self.machine = state;
         Some(FinishedInstall { from, installed: true })
+    }
+}
+
+/// Generates the members of a run, without starting them.
+pub(crate) fn generate_all(profile: &FaultProfile, rng: &mut SimRng) -> BTreeMap<NodeId, Member> {
+    let mut conf =
+        ConfState { voters: (1..=profile.initial_members).collect(), learners: [].into() };
+    if profile.has_learner {
+        conf.learners.insert(profile.initial_members + 1);
+    }
+
+    // Membership changes need two spare members, which start with empty disks.
+    let spares = if profile.conf_changes { 2 } else { 0 };
+    let mut members = BTreeMap::new();
+    for id in 1..=profile.initial_members + u64::from(profile.has_learner) + spares {
+        let mut member = Member::generate(profile, rng, id);
+        if conf.contains(id) {
+            let mut lineage = Lineage::default();
+            lineage.push(TermStart { index: BOOTSTRAP_INDEX, term: 1, stamp: 0 });
+            member.bootstrap(Manifest {
+                index: BOOTSTRAP_INDEX,
+                term: 1,
+                lineage,
+                conf: conf.clone(),
+                removed: [].into(),
+            });
+        }
+        members.insert(id, member);
+    }
+    members
+}
+
+/// Generates a member's Raft settings. Size limits are often tiny so that runs hit them.
+fn generate_config(profile: &FaultProfile, rng: &mut SimRng, id: NodeId) -> Config {
+    Config {
+        id,
+        election_ticks: ELECTION_TICKS,
+        heartbeat_ticks: HEARTBEAT_TICKS,
+        max_append_bytes: *rng.pick(&[1, 100, 1000]),
+        max_inflight_messages: *rng.pick(&[1, 2, 16]),
+        max_inflight_bytes: *rng.pick(&[64, 10_000]),
+        pre_vote: profile.pre_vote,
+        initial_tick_advance: rng.chance(500),
+        check_quorum: profile.check_quorum,
+        is_sole_founder: profile.initial_members == 1 && id == 1,
+        seed: rng.next(),
+        stamp_entry: |random| Bytes::copy_from_slice(&random.to_be_bytes()),
+        max_uncommitted_bytes: UNCOMMITTED_BYTES_MAX,
+        max_ready_bytes: *rng.pick(&[1, 100, 10_000]),
+    }
+}
+
+/// Generates a change that concerns `node`. It may be invalid.
+pub(crate) fn generate_change(rng: &mut SimRng, node: NodeId) -> ConfChange {
+    match rng.below(5) {
+        0 => ConfChange::AddVoter(node),
+        1 => ConfChange::AddLearner(node),
+        2 => ConfChange::Promote(node),
+        _ => ConfChange::Remove(node),
     }
 }
 
@@ -204,7 +328,7 @@ pub(crate) fn encode(change: &ConfChange) -> Bytes {
     Bytes::from(vec![kind, node as u8])
 }
 
-fn decode(data: &Bytes) -> Option<ConfChange> {
+pub(crate) fn decode(data: &Bytes) -> Option<ConfChange> {
     match data[..] {
         [0, node] => Some(ConfChange::AddVoter(node.into())),
         [1, node] => Some(ConfChange::AddLearner(node.into())),

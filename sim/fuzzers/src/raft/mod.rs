@@ -6,10 +6,13 @@
 //! leader and then complete writes, reads, leadership transfers and membership changes within a
 //! bound. A [`Violation`] identifies the violated guarantee. `cargo sim raft-fuzz` and
 //! `cargo sim test` both run many seeds.
+//!
+//! Some seeds break Raft's assumptions instead, by replacing disks. See the `forks` module.
 
 mod checker;
 mod disk;
 mod fault_profile;
+mod forks;
 mod healing;
 mod leader_exit;
 mod liveness;
@@ -26,14 +29,12 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use detcd_raft::{
-    ConfState, Config, Entry, Index, Message, NodeId, Payload, RaftCore, ReadState, SoftState,
-    Write,
-};
+use detcd_raft::{Entry, Index, Message, NodeId, Payload, RaftCore, ReadState, SoftState, Write};
 
-use crate::raft::checker::{BOOTSTRAP_INDEX, Checker};
-use crate::raft::disk::{Manifest, SyncedWrite};
+use crate::raft::checker::Checker;
+use crate::raft::disk::SyncedWrite;
 use crate::raft::fault_profile::{FaultProfile, Losses};
+use crate::raft::forks::ForkingGroup;
 use crate::raft::member::{FinishedInstall, Member, PendingInstall, PendingRead};
 use crate::raft::network::Network;
 use crate::raft::rules::Rules;
@@ -45,7 +46,9 @@ use sim_machine::random::{SimRng, label_hash};
 pub const STEPS: usize = 2_000;
 /// The number of standard runs in `cargo test`. Most mutants fail within 100 seeds, but a few sites
 /// are reached by only about one seed in 1,000.
-pub const TEST_SEEDS: u64 = 4_000;
+pub const TEST_SEEDS: u64 = 5_000;
+/// The fraction of runs that fork the history, and are checked by the `forks` module instead.
+const FORK_PER_MILLE: u64 = 200;
 
 /// Mixed into each RNG's state. Changing it invalidates the regression seeds.
 const SALT: u64 = 0x5851_f42d_4c95_7f2d;
@@ -55,6 +58,8 @@ const HEARTBEAT_TICKS: u32 = 2;
 const UNCOMMITTED_BYTES_MAX: usize = 1000;
 /// The fraction of groups that start with a learner. Randomly added learners rarely last long.
 const LEARNER_PER_MILLE: u64 = 300;
+/// The fraction of runs in which members switch between versions with and without stamps.
+const MIXED_VERSIONS_PER_MILLE: u64 = 250;
 
 /// Per-run counters that show whether the fuzzer reaches the intended situations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -76,6 +81,10 @@ pub struct Stats {
     pub(crate) leader_exits: u64,
     /// Disks that lost entries.
     pub(crate) losses: u64,
+    /// Disks that were wiped, reverted, or forced to start a new cluster.
+    pub(crate) replaced_disks: u64,
+    /// Members that halted because they belonged to another history than a leader.
+    pub(crate) fork_halts: u64,
     pub(crate) heal_ticks: u64,
 }
 
@@ -85,7 +94,14 @@ pub struct Stats {
 /// Returns the first violated guarantee. A panic counts as a violation.
 pub fn run(seed: u64, steps: usize) -> Result<Stats, Violation> {
     let has_learner = SimRng::new(seed, "learner").chance(LEARNER_PER_MILLE);
-    let outcome = catch_unwind(AssertUnwindSafe(|| Group::new(seed, has_learner).run(steps)));
+    let mixes_versions = SimRng::new(seed, "versions").chance(MIXED_VERSIONS_PER_MILLE);
+    let outcome = catch_unwind(AssertUnwindSafe(|| {
+        if SimRng::new(seed, "forks").chance(FORK_PER_MILLE) {
+            ForkingGroup::new(seed, has_learner, mixes_versions).run(steps)
+        } else {
+            Group::new(seed, has_learner, mixes_versions).run(steps)
+        }
+    }));
     outcome.unwrap_or_else(|panic| {
         let text = panic
             .downcast_ref::<String>()
@@ -124,37 +140,26 @@ struct Group {
 
 impl Group {
     /// Generates the fault profile and members from `seed`, without starting the members.
-    fn new(seed: u64, has_learner: bool) -> Group {
+    fn new(seed: u64, has_learner: bool, mixes_versions: bool) -> Group {
         let mut rng = SimRng::from_state(seed ^ SALT);
         let mut profile = FaultProfile::generate(&mut rng);
         let scenario_rng = SimRng::from_state(label_hash(seed, "traps") ^ SALT);
         let scenarios = Scenarios::generate(scenario_rng, &mut profile);
         profile.has_learner = has_learner;
-
-        let mut network = Network::default();
-        network.drop_per_mille = profile.drop_per_mille;
-        network.duplicate_per_mille = profile.duplicate_per_mille;
-        network.reorder = profile.reorder;
-        network.cut_loses_per_mille = profile.cut_loses_per_mille;
-
-        let mut conf = ConfState {
-            voters: (1..=profile.initial_members).collect(),
-            learners: Default::default(),
-        };
-        if profile.has_learner {
-            conf.learners.insert(profile.initial_members + 1);
-        }
+        profile.mixes_versions = mixes_versions;
 
         let loss_rng = SimRng::from_state(label_hash(seed, "losses") ^ SALT);
         let losses = Losses::generate(loss_rng, profile.initial_members);
-        let mut group = Group {
+        let members = member::generate_all(&profile, &mut rng);
+        let network = Network::new(&profile);
+        Group {
             rng,
             losses,
             profile,
             scenarios,
             exit_rng: SimRng::from_state(label_hash(seed, "gone leader") ^ SALT),
             network,
-            members: BTreeMap::new(),
+            members,
             checker: Checker::default(),
             rules: Rules::default(),
             reports: Vec::new(),
@@ -162,44 +167,6 @@ impl Group {
             next_ctx: 0,
             next_proposal: 0,
             stats: Stats::default(),
-        };
-
-        // Membership changes need two spare members, which start with empty disks.
-        let spares = if group.profile.conf_changes { 2 } else { 0 };
-        for id in 1..=group.profile.initial_members + u64::from(group.profile.has_learner) + spares
-        {
-            let config = group.generate_config(id);
-            let mut member = Member::new(config);
-            if conf.contains(id) {
-                let conf = conf.clone();
-                member.bootstrap(Manifest {
-                    index: BOOTSTRAP_INDEX,
-                    term: 1,
-                    conf,
-                    removed: [].into(),
-                });
-            }
-            group.members.insert(id, member);
-        }
-        group
-    }
-
-    /// Generates a member's Raft settings. Size limits are often tiny so that runs hit them.
-    fn generate_config(&mut self, id: NodeId) -> Config {
-        Config {
-            id,
-            election_ticks: ELECTION_TICKS,
-            heartbeat_ticks: HEARTBEAT_TICKS,
-            max_append_bytes: *self.rng.pick(&[1, 100, 1000]),
-            max_inflight_messages: *self.rng.pick(&[1, 2, 16]),
-            max_inflight_bytes: *self.rng.pick(&[64, 10_000]),
-            pre_vote: self.profile.pre_vote,
-            initial_tick_advance: self.rng.chance(500),
-            check_quorum: self.profile.check_quorum,
-            is_sole_founder: self.profile.initial_members == 1 && id == 1,
-            seed: self.rng.next(),
-            max_uncommitted_bytes: UNCOMMITTED_BYTES_MAX,
-            max_ready_bytes: *self.rng.pick(&[1, 100, 10_000]),
         }
     }
 
@@ -273,7 +240,8 @@ impl Group {
     }
 
     /// Checks a message and hands it to the network.
-    fn send(&mut self, message: Message) -> Result<(), Violation> {
+    fn send(&mut self, mut message: Message) -> Result<(), Violation> {
+        self.members[&message.from].strip_unknown_fields(&mut message);
         self.checker.sent(&message)?;
         self.rules.sent(&message)?;
         self.check_append_size(&message)?;
@@ -336,8 +304,11 @@ impl Group {
     }
 
     /// Delivers a message, or drops it if the recipient is down.
-    fn deliver(&mut self, message: Message) -> Result<(), Violation> {
+    fn deliver(&mut self, mut message: Message) -> Result<(), Violation> {
         let to = message.to;
+        if let Some(member) = self.members.get(&to) {
+            member.strip_unknown_fields(&mut message);
+        }
         match self.members.get_mut(&to).and_then(|member| member.core.as_mut()) {
             Some(core) => self.rules.deliver(core, message)?,
             None => self.drop_message(message),
@@ -616,7 +587,7 @@ mod tests {
 
     /// Replays a seed found before the fuzzer generated initial learners.
     fn violation_of_old_seed(seed: u64) -> Option<Violation> {
-        Group::new(seed, /* has_learner */ false).run(500).err()
+        Group::new(seed, /* has_learner */ false, /* mixes_versions */ false).run(500).err()
     }
 
     /// Regression test for a false positive. A leader rejected a new member because it was

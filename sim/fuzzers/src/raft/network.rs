@@ -1,15 +1,17 @@
 //! A simulated network that drops, duplicates, delays and reorders messages.
 
+use std::borrow::Borrow;
 use std::collections::BTreeSet;
 
 use detcd_raft::{Message, NodeId};
 
+use crate::raft::fault_profile::FaultProfile;
 use sim_machine::random::SimRng;
 
-/// In-flight messages and partitioned links. Links are directional.
-#[derive(Default)]
-pub(crate) struct Network {
-    messages: Vec<Message>,
+/// In-flight messages and partitioned links. Links are directional. `M` is a message, possibly with
+/// notes for a checker.
+pub(crate) struct Network<M = Message> {
+    messages: Vec<M>,
     cut: BTreeSet<(NodeId, NodeId)>,
     pub(crate) drop_per_mille: u64,
     pub(crate) duplicate_per_mille: u64,
@@ -21,18 +23,29 @@ pub(crate) struct Network {
 }
 
 /// The result of picking a random message.
-pub(crate) enum Picked {
+pub(crate) enum Picked<M> {
     Nothing,
-    Lost(Message),
-    Arrives(Message),
+    Lost(M),
+    Arrives(M),
 }
 
-impl Network {
+impl<M: Borrow<Message> + Clone> Network<M> {
     /// The queue capacity. On overflow, the oldest messages are dropped.
     const MESSAGES_MAX: usize = 2000;
 
+    pub(crate) fn new(profile: &FaultProfile) -> Self {
+        Network {
+            messages: Vec::new(),
+            cut: BTreeSet::new(),
+            drop_per_mille: profile.drop_per_mille,
+            duplicate_per_mille: profile.duplicate_per_mille,
+            cut_loses_per_mille: profile.cut_loses_per_mille,
+            reorder: profile.reorder,
+        }
+    }
+
     /// Queues a message. If the queue overflows, drops the oldest message and returns it.
-    pub(crate) fn put(&mut self, message: Message) -> Option<Message> {
+    pub(crate) fn put(&mut self, message: M) -> Option<M> {
         self.messages.push(message);
         if self.messages.len() > Self::MESSAGES_MAX {
             return Some(self.messages.remove(0));
@@ -41,16 +54,15 @@ impl Network {
     }
 
     /// Picks a random message, and decides whether it waits, is lost, or arrives.
-    pub(crate) fn pick(&mut self, rng: &mut SimRng) -> Picked {
+    pub(crate) fn pick(&mut self, rng: &mut SimRng) -> Picked<M> {
         if self.messages.is_empty() {
             return Picked::Nothing;
         }
 
         let mut chosen = rng.index(self.messages.len());
-        let link = (self.messages[chosen].from, self.messages[chosen].to);
+        let link = link_of(self.messages[chosen].borrow());
         if !self.reorder {
-            let oldest =
-                self.messages.iter().position(|message| (message.from, message.to) == link);
+            let oldest = self.messages.iter().position(|message| link_of(message.borrow()) == link);
             chosen = oldest.expect("the chosen message is on its own link");
         }
 
@@ -68,22 +80,22 @@ impl Network {
     }
 
     /// Removes and returns all messages in order, for fault-free delivery.
-    pub(crate) fn drain(&mut self) -> Vec<Message> {
+    pub(crate) fn drain(&mut self) -> Vec<M> {
         std::mem::take(&mut self.messages)
     }
 
     /// Removes and returns all matching messages, in order.
-    pub(crate) fn take(&mut self, of_kind: impl Fn(&Message) -> bool) -> Vec<Message> {
-        self.messages.extract_if(.., |message| of_kind(message)).collect()
+    pub(crate) fn take(&mut self, of_kind: impl Fn(&Message) -> bool) -> Vec<M> {
+        self.messages.extract_if(.., |message| of_kind((*message).borrow())).collect()
     }
 
     /// Removes and returns all messages on one link, in order.
-    pub(crate) fn take_on_link(&mut self, from: NodeId, to: NodeId) -> Vec<Message> {
+    pub(crate) fn take_on_link(&mut self, from: NodeId, to: NodeId) -> Vec<M> {
         self.take(|message| message.from == from && message.to == to)
     }
 
     /// Returns messages to the front of the queue.
-    pub(crate) fn put_back(&mut self, messages: Vec<Message>) {
+    pub(crate) fn put_back(&mut self, messages: Vec<M>) {
         self.messages.splice(..0, messages);
     }
 
@@ -98,4 +110,8 @@ impl Network {
     pub(crate) fn heal(&mut self) {
         self.cut.clear();
     }
+}
+
+fn link_of(message: &Message) -> (NodeId, NodeId) {
+    (message.from, message.to)
 }

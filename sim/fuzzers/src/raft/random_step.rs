@@ -1,15 +1,17 @@
 //! The random steps of a fuzzer run: ticks, syncs, deliveries, proposals, reads and faults.
 
-use detcd_raft::{ConfChange, NodeId};
+use detcd_raft::NodeId;
 
 use crate::raft::Group;
-use crate::raft::member::encode;
+use crate::raft::fault_profile::FaultProfile;
+use crate::raft::member::{encode, generate_change};
 use crate::raft::network::Picked;
 use crate::raft::violation::Violation;
+use sim_machine::random::SimRng;
 
 /// What happens in one step.
 #[derive(Clone, Copy)]
-enum Step {
+pub(super) enum Step {
     Tick,
     Sync,
     Apply,
@@ -17,6 +19,29 @@ enum Step {
     Read,
     RareEvent,
     Deliver,
+}
+
+impl Step {
+    /// Picks a step by its per-mille weight. The remaining weight goes to message delivery.
+    pub(super) fn pick(profile: &FaultProfile, rng: &mut SimRng) -> Step {
+        let shares = [
+            (Step::Tick, profile.tick_per_mille),
+            (Step::Sync, profile.sync_per_mille),
+            (Step::Apply, profile.apply_per_mille),
+            (Step::Propose, 60),
+            (Step::Read, 40),
+            (Step::RareEvent, 40),
+        ];
+
+        let mut roll = rng.below(1000);
+        for (step, share) in shares {
+            if roll < share {
+                return step;
+            }
+            roll -= share;
+        }
+        Step::Deliver
+    }
 }
 
 impl Group {
@@ -37,7 +62,7 @@ impl Group {
 
     /// Executes one random step.
     pub(super) fn random_step(&mut self) -> Result<(), Violation> {
-        match self.pick_step() {
+        match Step::pick(&self.profile, &mut self.rng) {
             Step::Tick => self.tick_any(),
             Step::Sync => self.sync_any(),
             Step::Apply => {
@@ -56,27 +81,6 @@ impl Group {
             Step::Read | Step::RareEvent => self.rare_event(),
             Step::Deliver => self.deliver_any(),
         }
-    }
-
-    /// Picks a step by its per-mille weight. The remaining weight goes to message delivery.
-    fn pick_step(&mut self) -> Step {
-        let shares = [
-            (Step::Tick, self.profile.tick_per_mille),
-            (Step::Sync, self.profile.sync_per_mille),
-            (Step::Apply, self.profile.apply_per_mille),
-            (Step::Propose, 60),
-            (Step::Read, 40),
-            (Step::RareEvent, 40),
-        ];
-
-        let mut roll = self.rng.below(1000);
-        for (step, share) in shares {
-            if roll < share {
-                return step;
-            }
-            roll -= share;
-        }
-        Step::Deliver
     }
 
     fn tick_any(&mut self) -> Result<(), Violation> {
@@ -151,12 +155,7 @@ impl Group {
     fn change_membership(&mut self) -> Result<(), Violation> {
         let id = self.leader_or_any();
         let node = self.any_member();
-        let change = match self.rng.below(5) {
-            0 => ConfChange::AddVoter(node),
-            1 => ConfChange::AddLearner(node),
-            2 => ConfChange::Promote(node),
-            _ => ConfChange::Remove(node),
-        };
+        let change = generate_change(&mut self.rng, node);
         if let Some(core) = self.core(id) {
             core.propose_conf_change(encode(&change), change).ok();
         }
@@ -245,6 +244,8 @@ impl super::Stats {
         self.scenarios += other.scenarios;
         self.leader_exits += other.leader_exits;
         self.losses += other.losses;
+        self.replaced_disks += other.replaced_disks;
+        self.fork_halts += other.fork_halts;
         self.heal_ticks += other.heal_ticks;
     }
 
@@ -263,6 +264,8 @@ impl super::Stats {
             self.scenarios,
             self.leader_exits,
             self.losses,
+            self.replaced_disks,
+            self.fork_halts,
         ]
         .iter()
         .all(|count| *count > 0)

@@ -48,6 +48,10 @@ pub enum Violation {
     /// A leader exceeds a limit on the data that it sends to a follower.
     #[error("FlowControl: {0}")]
     FlowControl(String),
+    /// A member accepts an entry, snapshot, vote or acknowledgment from another history, or
+    /// replaces an entry that it knows to be committed.
+    #[error("HistoriesMerge: {0}")]
+    HistoriesMerge(String),
     /// A core reports a broken invariant that no injected fault explains.
     #[error("NoFalseProof: {0}")]
     NoFalseProof(String),
