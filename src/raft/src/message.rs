@@ -175,8 +175,8 @@ pub struct Message {
 pub struct Provenance {
     /// The sender's last committed entry, read together with the message's term.
     pub anchor: Anchor,
-    /// The stamp of the entry that an `Append` follows, or that `Committed`, `Heartbeat` or
-    /// `Snapshot` names. `None` if it is unknown.
+    /// The stamp of the entry that an `Append` follows, or that an acknowledgment, `Committed`,
+    /// `Heartbeat` or `Snapshot` names. `None` if it is unknown.
     pub stamp: Option<Stamp>,
     /// Whether the sender is the only voter in its configuration.
     pub is_sole_voter: bool,
@@ -302,6 +302,7 @@ impl Payload {
     pub(crate) fn named_index(&self) -> Option<Index> {
         match *self {
             Self::Append { prev_index: index, .. }
+            | Self::AppendResponse { index, reject: None }
             | Self::Committed { index, .. }
             | Self::Heartbeat { matched: (index, _), .. }
             | Self::Snapshot { index, .. } => Some(index),

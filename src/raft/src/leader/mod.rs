@@ -15,6 +15,7 @@ use bytes::Bytes;
 use self::read_index::ReadQueue;
 use self::transfer::Transfer;
 use crate::errors::ProposeRejected;
+use crate::lineage::stamps_differ;
 use crate::message::{Entry, EntryKind, Index, Message, NodeId, Payload};
 use crate::progress::Progress;
 use crate::quorum::{majority, majority_value};
@@ -78,6 +79,10 @@ impl Leader {
     pub(crate) fn step(&mut self, state: &mut State, message: Message) -> Transition {
         let from = message.from;
         match message.payload {
+            // An earlier disk of this member may have led a term with the same number.
+            Payload::AppendResponse { index, reject: None }
+                if index <= state.log.last_index()
+                    && stamps_differ(state.log.lineage.stamp_at(index), message.stamp()) => {}
             Payload::AppendResponse { index, reject } => {
                 self.handle_append_response(state, from, index, reject);
             }
