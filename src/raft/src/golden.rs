@@ -62,6 +62,10 @@ enum Command {
     Release,
     /// Installs the applied state of the second node on the first, as a snapshot.
     Fetch(NodeId, NodeId),
+    /// Like `fetch`, but replaces a corrupt state, which needs no `prepare_install`.
+    Rebuild(NodeId, NodeId),
+    /// Like `fetch`, but the first node crashes once the snapshot is durable, with its old log.
+    Interrupt(NodeId, NodeId),
     /// Begins to install a snapshot with this index and term. `install` completes the installation.
     Prepare(NodeId, Index, Term),
     /// Stops applying a node's committed entries automatically.
@@ -295,20 +299,50 @@ impl Group {
         }
     }
 
-    fn fetch(&mut self, id: NodeId, sender: NodeId) {
-        let sender = self.core(sender);
-        let index = sender.applied_index();
-        let term = sender.term_at(index).expect("the last applied entry keeps its term");
-        let conf = sender.conf_state().clone();
-        let removed = sender.removed().clone();
-        let sender_term = sender.term();
-        let lineage = sender.lineage().clone();
-
-        if self.prepare_install(id, index, term, &lineage) {
-            self.call(id, |core| {
-                core.install_snapshot(index, term, lineage, conf, removed, sender_term)
-            });
+    /// A node's applied state, and its current term.
+    fn snapshot(&mut self, id: NodeId) -> Recovered {
+        let core = self.core(id);
+        let applied = core.applied_index();
+        Recovered {
+            hard_state: core.hard_state(),
+            conf_state: core.conf_state().clone(),
+            removed: core.removed().clone(),
+            lineage: core.lineage().clone(),
+            snapshot_index: applied,
+            snapshot_term: core.term_at(applied).expect("the last applied entry keeps its term"),
+            applied,
+            ..Recovered::default()
         }
+    }
+
+    fn fetch(&mut self, id: NodeId, sender: NodeId) {
+        let snapshot = self.snapshot(sender);
+        if self.prepare_install(id, snapshot.applied, snapshot.snapshot_term, &snapshot.lineage) {
+            self.install(id, snapshot);
+        }
+    }
+
+    fn rebuild(&mut self, id: NodeId, sender: NodeId) {
+        let snapshot = self.snapshot(sender);
+        self.core(id).hold_apply();
+        self.install(id, snapshot);
+    }
+
+    fn install(&mut self, id: NodeId, snapshot: Recovered) {
+        let Recovered { applied, snapshot_term, lineage, conf_state, removed, .. } = snapshot;
+        let term = snapshot.hard_state.term;
+        self.call(id, |core| {
+            core.install_snapshot(applied, snapshot_term, lineage, conf_state, removed, term)
+        });
+    }
+
+    fn interrupt(&mut self, id: NodeId, sender: NodeId) {
+        let snapshot = self.snapshot(sender);
+        let node = self.node(id);
+        let Recovered { hard_state, entries, .. } = node.durable.clone();
+        node.durable = Recovered { hard_state, entries, ..snapshot };
+        node.core = None;
+        node.writes.clear();
     }
 
     fn prepare_install(&mut self, id: NodeId, index: Index, term: Term, lineage: &Lineage) -> bool {
@@ -525,6 +559,8 @@ impl goldenscript::Runner for Group {
                 std::mem::take(&mut self.held).into_iter().for_each(|held| self.receive(held));
             }
             Command::Fetch(id, sender) => self.fetch(id, sender),
+            Command::Rebuild(id, sender) => self.rebuild(id, sender),
+            Command::Interrupt(id, sender) => self.interrupt(id, sender),
             Command::Prepare(id, index, term) => {
                 _ = self.prepare_install(id, index, term, &Lineage::default())
             }
