@@ -142,7 +142,7 @@ async fn start_one_member_of_each_history(order: [usize; 2]) {
 
     for member in order {
         cluster.spawn(member).unwrap();
-        wait_for_log_lines(&cluster, member, &["listening"]);
+        wait_for_log_lines(&cluster, member, &["now serving peer"]);
     }
     for member in order {
         wait_for_log_lines(&cluster, member, &["two histories"]);

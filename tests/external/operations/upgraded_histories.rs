@@ -88,7 +88,7 @@ pub(crate) fn switching_releases() -> Result<()> {
             cluster.set_binary(binaries[rng.random_range(0..2)]);
             start(&mut cluster, &[member])?;
         }
-        Ok(())
+        anyhow::Ok(())
     })?;
 
     (0..3).try_for_each(|member| check_no_fork(&cluster, member))?;
