@@ -12,6 +12,9 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+/// How often in a row a store must overwrite a claim to prove that it lacks conditional writes.
+const OVERWRITE_PROBES: usize = 3;
+
 /// An archive and the resources needed to work with it.
 #[derive(Clone)]
 pub struct Archive {
@@ -184,12 +187,14 @@ impl Archive {
         let created = self.store.create(&name, seal(&name, &[])).await;
         created.map_err(|error| store_error("write", &name, error))?;
 
-        // Some S3 servers, such as Garage, ignore the condition. Claims are never deleted, so a
-        // second write can succeed only on such a server.
-        match self.store.create(&name, seal(&name, &[])).await {
-            Ok(()) => Err(Error::NoConditionalWrites),
-            Err(_) => Ok(()),
+        // Some S3 servers, such as Garage, ignore the condition, and accept every further write.
+        // One success proves nothing, because it also follows the loss of the claim.
+        for _ in 0..OVERWRITE_PROBES {
+            if self.store.create(&name, seal(&name, &[])).await.is_err() {
+                return Ok(());
+            }
         }
+        Err(Error::NoConditionalWrites)
     }
 
     /// Fails with [`Error::Superseded`] if another archiver has started after `writer`.

@@ -15,6 +15,7 @@ use prost::Message;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 const DIR: &str = "/archive";
 const LEASE: i64 = -7;
@@ -375,35 +376,51 @@ fn superseded_archiver_cannot_delete() {
     assert!(matches!(fixture.clean_up(0), Err(Error::Superseded)));
 }
 
-/// A store that overwrites existing files, like an S3 server that ignores `If-None-Match`.
-struct Overwriting(Arc<dyn Store>);
+/// A store that loses the existing file before each of its next `count` writes. With no limit, it
+/// acts like an S3 server that ignores `If-None-Match`.
+struct Overwriting {
+    store: Arc<dyn Store>,
+    count: AtomicUsize,
+}
 
 impl Store for Overwriting {
     fn list(&self) -> BoxFuture<'_, io::Result<Vec<String>>> {
-        self.0.list()
+        self.store.list()
     }
 
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Bytes>> {
-        self.0.read(name)
+        self.store.read(name)
     }
 
     fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
-            drop(self.0.delete(name).await);
-            self.0.create(name, contents).await
+            if self.count.load(Ordering::Relaxed) > 0 {
+                self.count.fetch_sub(1, Ordering::Relaxed);
+                drop(self.store.delete(name).await);
+            }
+            self.store.create(name, contents).await
         })
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<()>> {
-        self.0.delete(name)
+        self.store.delete(name)
     }
 }
 
 #[test]
 fn store_without_conditional_writes_cannot_be_claimed() {
     let mut archive = Fixture::up_to(1).archive;
-    archive.store = Arc::new(Overwriting(archive.store));
+    archive.store = Arc::new(Overwriting { store: archive.store, count: usize::MAX.into() });
     assert!(matches!(block_on(archive.claim(2)), Err(Error::NoConditionalWrites)));
+}
+
+#[test]
+fn lost_claim_is_not_mistaken_for_a_store_without_conditional_writes() {
+    // The claim disappears between its creation and the first attempt to overwrite it.
+    let mut archive = Fixture::up_to(1).archive;
+    archive.store = Arc::new(Overwriting { store: archive.store, count: 2.into() });
+    block_on(archive.claim(2)).unwrap();
+    assert_eq!(block_on(archive.catalog()).unwrap().last_writer, 2);
 }
 
 #[test]
