@@ -149,6 +149,14 @@ impl Checker<'_> {
             return true;
         }
 
+        // Only the leader transfers leadership, and another transfer may just have replaced it.
+        if matches!(call.request, Request::MoveLeader(_))
+            && is_error(text, Error::NotLeader)
+            && !self.has_led_throughout(&call.context)
+        {
+            return true;
+        }
+
         // Any error is acceptable during a failover or an outage. Otherwise the only one left is
         // "not capable", while a member may run an old build.
         self.conditions.during(call.context.time()).any(|condition| match condition.leadership {
@@ -157,6 +165,13 @@ impl Checker<'_> {
             }
             Leadership::Failover | Leadership::Outage => true,
         })
+    }
+
+    /// Whether the called member was the leader from the start of a call to its end.
+    fn has_led_throughout(&self, context: &Context) -> bool {
+        let last_election =
+            self.history.elections.iter().rfind(|(at, _)| *at <= context.time().end);
+        context.had_leader && last_election.is_some_and(|(_, winner)| *winner == context.member)
     }
 
     /// The calls that overlap `call`, including `call` itself. A request with an unknown outcome

@@ -57,6 +57,33 @@ fn follower_fault_tolerance_is_local_and_temporary() {
 }
 
 #[test]
+fn only_the_leader_must_accept_a_leadership_transfer() {
+    let mut ledger = healthy_cluster();
+    ledger.add_cause(Cause::OperatorTransfer, ALL, 2 * SECOND);
+    ledger.advance(60 * SECOND);
+    let options = Options::production(3);
+
+    // m0 is the last winner. Without `had_leader`, it has stepped down for another transfer.
+    for (member, had_leader, is_correct) in [(0, true, false), (0, false, true), (1, true, true)] {
+        let status = to_status(Error::NotLeader);
+        let call = Call {
+            context: Context { had_leader, ..context(member, 11..11) },
+            request: Request::MoveLeader(Default::default()),
+            outcome: Some(Err((status.code(), status.message().to_string()))),
+        };
+        let history = History {
+            calls: vec![call],
+            elections: vec![(0, 0)],
+            limits: Limits::of(&options),
+            ..History::default()
+        };
+        let checked =
+            super::check(&options, &history, &ledger.conditions, &mut Coverage::default());
+        assert_eq!(checked.is_ok(), is_correct, "m{member}, had_leader: {had_leader}");
+    }
+}
+
+#[test]
 fn quorum_loss_explains_failures_on_all_members() {
     let mut ledger = healthy_cluster();
     ledger.begin(Cause::Down, 0b110);
