@@ -7,13 +7,13 @@ use bytes::Bytes;
 use crate::config::{Config, Recovered};
 use crate::errors::{ProposeRejected, TransferRejected};
 use crate::follower::Follower;
-use crate::fork::Continuity;
 use crate::leader::Leader;
-use crate::lineage::{Lineage, Origin};
+use crate::lineage::{Continuity, Lineage};
 use crate::message::{ConfChange, ConfState, Entry, HardState, Index, Loss, NodeId, Term};
 use crate::progress::ProgressView;
 use crate::ready::{Ready, RoleKind, SoftState};
 use crate::role::Role;
+use crate::stamp::Origin;
 use crate::state::State;
 use crate::transition::Transition;
 use crate::violation::Violation;
@@ -525,8 +525,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::lineage::Anchor;
-    use crate::message::{EntryKind, Message, Payload, Provenance, RejectHint};
+    use crate::message::{Anchor, EntryKind, Message, Payload, Provenance, RejectHint};
 
     /// Mostly small numbers, which are likely to match real terms and indexes, and some huge ones.
     fn small() -> impl Strategy<Value = u64> {

@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::errors::ProposeRejected;
-use crate::lineage::Stamp;
 use crate::log::Appended;
 use crate::message::{Entry, EntryId, Index, Message, NodeId, Payload, RejectHint, Term};
 use crate::ready::SnapshotOffer;
+use crate::stamp::Stamp;
 use crate::state::State;
 use crate::transition::Transition;
 use crate::violation::Violation;

@@ -11,21 +11,10 @@
 //! continues, and that leader halts the members of the other, which keeps their data intact.
 
 use crate::core::RaftCore;
-use crate::lineage::{Anchor, Lineage};
-use crate::message::{Index, Message, NodeId, Payload, Term};
+use crate::lineage::{Continuity, Lineage};
+use crate::message::{Anchor, Index, Message, NodeId, Payload, Term};
 use crate::transition::Transition;
 use crate::violation::Violation;
-
-/// Whether a snapshot continues a member's committed log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Continuity {
-    /// It does, or the member has applied nothing that could be lost.
-    Continues,
-    /// The snapshot's lineage does not reach back far enough to tell.
-    Unknown,
-    /// The snapshot belongs to another history.
-    Forked,
-}
 
 impl RaftCore {
     /// Compares the committed log with a snapshot that ends at this `index` and `term`.

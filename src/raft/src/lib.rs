@@ -76,6 +76,7 @@ mod ready;
 mod recovery;
 mod role;
 mod sole_voter;
+mod stamp;
 mod state;
 mod step;
 mod transition;
@@ -89,13 +90,13 @@ mod golden;
 pub use self::core::RaftCore;
 pub use config::{Config, Recovered};
 pub use errors::{ProposeRejected, TransferRejected};
-pub use fork::Continuity;
-pub use lineage::{Anchor, Lineage, Origin, Stamp, TermStart, stamp_of};
+pub use lineage::{Continuity, Lineage, TermStart};
 pub use message::{
-    ConfChange, ConfState, Entry, EntryKind, HardState, Index, Loss, Message, NodeId, Payload,
-    Provenance, RejectHint, Term,
+    Anchor, ConfChange, ConfState, Entry, EntryKind, HardState, Index, Loss, Message, NodeId,
+    Payload, Provenance, RejectHint, Term,
 };
 pub use progress::{ProgressState, ProgressView};
 pub use quorum::majority;
 pub use ready::{ReadState, Ready, RoleKind, SnapshotOffer, SoftState, Write};
+pub use stamp::{Origin, Stamp, stamp_of};
 pub use violation::Violation;

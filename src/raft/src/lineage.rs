@@ -7,92 +7,22 @@
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
-use std::fmt;
-use std::num::ParseIntError;
-use std::str::FromStr;
 
-use crate::message::{Entry, EntryKind, Index, Term};
-use crate::random::SplitMix;
+use crate::message::{Anchor, Entry, EntryKind, Index, Term};
+use crate::stamp::{Origin, Stamp, stamp_of, stamps_differ};
 
 /// The number of terms that a lineage keeps. Nothing is known about the entries of older ones.
 const TERMS_MAX: usize = 10_000;
 
-/// Distinguishes terms that have the same number. It is 0 for a term that did not begin with a
-/// random entry.
-pub type Stamp = u64;
-
-/// Hashes an entry's data into a stamp, which is 0 for no data. Members store and compare the
-/// result, so it must never change.
-pub fn stamp_of(data: &[u8]) -> Stamp {
-    data.iter().fold(0, |hash, byte| SplitMix::new(hash ^ u64::from(*byte)).next())
-}
-
-/// Whether both stamps are known, and differ.
-pub(crate) fn stamps_differ(one: Option<Stamp>, other: Option<Stamp>) -> bool {
-    one.zip(other).is_some_and(|(one, other)| one != other)
-}
-
-/// How a history began. Unlike the stamps of old terms, this is never forgotten. The driver derives
-/// it from the entries that it applies.
+/// Whether a snapshot continues a member's committed log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Origin {
-    /// The history began without stamps, and may still have members that do not keep them.
-    Unstamped,
-    /// The history began without stamps, and committed this one once all members supported them.
-    Upgraded(Stamp),
-    /// The history began with this stamp.
-    Founded(Stamp),
-}
-
-impl Origin {
-    /// Whether no history can have had both origins.
-    pub fn conflicts_with(self, other: Origin) -> bool {
-        match (self, other) {
-            (Origin::Unstamped, Origin::Upgraded(_)) | (Origin::Upgraded(_), Origin::Unstamped) => {
-                false
-            }
-            _ => self != other,
-        }
-    }
-}
-
-/// Formats an origin as `unstamped`, `upgraded-HEX` or `founded-HEX`.
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Origin::Unstamped => f.write_str("unstamped"),
-            Origin::Upgraded(stamp) => write!(f, "upgraded-{stamp:x}"),
-            Origin::Founded(stamp) => write!(f, "founded-{stamp:x}"),
-        }
-    }
-}
-
-impl FromStr for Origin {
-    type Err = ParseIntError;
-
-    fn from_str(text: &str) -> Result<Origin, ParseIntError> {
-        if text == "unstamped" {
-            Ok(Origin::Unstamped)
-        } else if let Some(hex) = text.strip_prefix("upgraded-") {
-            Stamp::from_str_radix(hex, 16).map(Origin::Upgraded)
-        } else {
-            let hex = text.strip_prefix("founded-").unwrap_or_default();
-            Stamp::from_str_radix(hex, 16).map(Origin::Founded)
-        }
-    }
-}
-
-/// Names an entry across histories. `None` means unknown, which proves nothing.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Anchor {
-    /// The origin of the entry's history.
-    pub origin: Option<Origin>,
-    /// The entry's index.
-    pub index: Index,
-    /// The entry's term.
-    pub term: Term,
-    /// The stamp of that term.
-    pub stamp: Option<Stamp>,
+pub enum Continuity {
+    /// It does, or the member has applied nothing that could be lost.
+    Continues,
+    /// The snapshot's lineage does not reach back far enough to tell.
+    Unknown,
+    /// The snapshot belongs to another history.
+    Forked,
 }
 
 /// The first entry of a term.
@@ -243,28 +173,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps_are_stable() {
-        assert_eq!(stamp_of(b""), 0);
-        assert_eq!(stamp_of(b"\0"), 0xe220_a839_7b1d_cdaf);
-        assert_ne!(stamp_of(b"ab"), stamp_of(b"ba"));
-    }
-
-    #[test]
-    fn only_an_upgrade_changes_an_origin() {
-        use Origin::{Founded, Unstamped, Upgraded};
-        let all = [Unstamped, Upgraded(1), Upgraded(2), Founded(1), Founded(2)];
-        for one in all {
-            assert_eq!(one.to_string().parse(), Ok(one));
-            for other in all {
-                let is_upgrade =
-                    matches!([one, other], [Unstamped, Upgraded(_)] | [Upgraded(_), Unstamped]);
-                assert_eq!(one.conflicts_with(other), one != other && !is_upgrade);
-            }
-        }
-        assert!("12".parse::<Origin>().is_err());
-    }
-
-    #[test]
     fn oldest_terms_are_forgotten() {
         let log = extended(Vec::new(), &[1; TERMS_MAX + 1], "a");
         let lineage = Lineage::of_entries(&log);
@@ -299,7 +207,8 @@ mod tests {
         ) {
             let is_forked = !left.is_empty() && !right.is_empty();
             let shared = extended(Vec::new(), &shared, "s");
-            let mut logs = [extended(shared.clone(), &left, "l"), extended(shared.clone(), &right, "r")];
+            let mut logs =
+                [extended(shared.clone(), &left, "l"), extended(shared.clone(), &right, "r")];
             logs.sort_by_key(Vec::len);
             let [short_log, long_log] = logs;
             let short = Lineage::of_entries(&short_log);

@@ -25,8 +25,9 @@
 use std::collections::VecDeque;
 use std::ops::RangeBounds;
 
-use crate::lineage::{Anchor, Lineage, Stamp, TermStart, stamps_differ};
-use crate::message::{Entry, EntryKind, Index, Payload, Term};
+use crate::lineage::{Lineage, TermStart};
+use crate::message::{Anchor, Entry, EntryKind, Index, Payload, Term};
+use crate::stamp::{Stamp, stamps_differ};
 
 /// The result of an append from a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,7 +5,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::lineage::{Anchor, Stamp};
+use crate::stamp::{Origin, Stamp};
 
 /// A member ID. It is never 0, which the wire and disk formats use for "none".
 pub type NodeId = u64;
@@ -168,6 +168,19 @@ pub struct Message {
     pub payload: Payload,
     /// `None` if the sender's version has no stamps.
     pub provenance: Option<Provenance>,
+}
+
+/// Names an entry across histories. `None` means unknown, which proves nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Anchor {
+    /// The origin of the entry's history.
+    pub origin: Option<Origin>,
+    /// The entry's index.
+    pub index: Index,
+    /// The entry's term.
+    pub term: Term,
+    /// The stamp of that term.
+    pub stamp: Option<Stamp>,
 }
 
 /// Which history a message belongs to.

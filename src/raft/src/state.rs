@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::config::{Config, Recovered};
 use crate::election_restriction::Voter;
 use crate::election_timer::ElectionTimer;
-use crate::lineage::{Anchor, Stamp};
 use crate::log::Log;
 use crate::message::{
-    ConfState, HardState, Index, Loss, Message, NodeId, Payload, PreVoteRequest, Provenance, Term,
+    Anchor, ConfState, HardState, Index, Loss, Message, NodeId, Payload, PreVoteRequest,
+    Provenance, Term,
 };
 use crate::random::SplitMix;
 use crate::ready::{ReadState, SnapshotOffer};
+use crate::stamp::Stamp;
 use crate::violation::Violation;
 
 /// The state that outlives role changes. It does not include the role, so a handler can reach

@@ -15,11 +15,11 @@ use bytes::Bytes;
 use self::read_index::ReadQueue;
 use self::transfer::Transfer;
 use crate::errors::ProposeRejected;
-use crate::lineage::stamps_differ;
 use crate::message::{Entry, EntryKind, Index, Message, NodeId, Payload};
 use crate::progress::Progress;
 use crate::quorum::{majority, majority_value};
 use crate::random::SplitMix;
+use crate::stamp::stamps_differ;
 use crate::state::State;
 use crate::transition::Transition;
 
