@@ -70,6 +70,41 @@ impl FaultProfile {
     }
 }
 
+/// What happens in one step.
+#[derive(Clone, Copy)]
+pub(crate) enum Step {
+    Tick,
+    Sync,
+    Apply,
+    Propose,
+    Read,
+    RareEvent,
+    Deliver,
+}
+
+impl Step {
+    /// Picks a step by its per-mille weight. The remaining weight goes to message delivery.
+    pub(crate) fn pick(profile: &FaultProfile, rng: &mut SimRng) -> Step {
+        let shares = [
+            (Step::Tick, profile.tick_per_mille),
+            (Step::Sync, profile.sync_per_mille),
+            (Step::Apply, profile.apply_per_mille),
+            (Step::Propose, 60),
+            (Step::Read, 40),
+            (Step::RareEvent, 40),
+        ];
+
+        let mut roll = rng.below(1000);
+        for (step, share) in shares {
+            if roll < share {
+                return step;
+            }
+            roll -= share;
+        }
+        Step::Deliver
+    }
+}
+
 /// Decides when a disk loses durable data. The `losses` module injects the loss.
 pub(crate) struct Losses {
     pub(crate) rng: SimRng,

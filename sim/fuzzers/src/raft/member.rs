@@ -11,8 +11,11 @@ use detcd_raft::{
 use crate::raft::checker::BOOTSTRAP_INDEX;
 use crate::raft::disk::{Disk, Manifest};
 use crate::raft::fault_profile::FaultProfile;
-use crate::raft::{ELECTION_TICKS, HEARTBEAT_TICKS, UNCOMMITTED_BYTES_MAX};
 use sim_machine::random::SimRng;
+
+pub(crate) const ELECTION_TICKS: u32 = 10;
+pub(crate) const HEARTBEAT_TICKS: u32 = 2;
+pub(crate) const UNCOMMITTED_BYTES_MAX: usize = 1000;
 
 /// A received snapshot awaiting installation.
 pub(crate) struct PendingInstall {

@@ -23,6 +23,7 @@ mod random_step;
 mod rules;
 mod scenario_steps;
 mod scenarios;
+pub mod stats;
 pub mod violation;
 
 use std::collections::BTreeMap;
@@ -35,10 +36,14 @@ use crate::raft::checker::Checker;
 use crate::raft::disk::SyncedWrite;
 use crate::raft::fault_profile::{FaultProfile, Losses};
 use crate::raft::forks::ForkingGroup;
-use crate::raft::member::{FinishedInstall, Member, PendingInstall, PendingRead};
-use crate::raft::network::Network;
+use crate::raft::member::{
+    ELECTION_TICKS, FinishedInstall, HEARTBEAT_TICKS, Member, PendingInstall, PendingRead,
+    UNCOMMITTED_BYTES_MAX,
+};
+use crate::raft::network::{Network, SnapshotReport};
 use crate::raft::rules::Rules;
 use crate::raft::scenarios::Scenarios;
+use crate::raft::stats::Stats;
 use crate::raft::violation::Violation;
 use sim_machine::random::{SimRng, label_hash};
 
@@ -53,40 +58,10 @@ const FORK_PER_MILLE: u64 = 200;
 /// Mixed into each RNG's state. Changing it invalidates the regression seeds.
 const SALT: u64 = 0x5851_f42d_4c95_7f2d;
 
-const ELECTION_TICKS: u32 = 10;
-const HEARTBEAT_TICKS: u32 = 2;
-const UNCOMMITTED_BYTES_MAX: usize = 1000;
 /// The fraction of groups that start with a learner. Randomly added learners rarely last long.
 const LEARNER_PER_MILLE: u64 = 300;
 /// The fraction of runs in which members switch between versions with and without stamps.
 const MIXED_VERSIONS_PER_MILLE: u64 = 250;
-
-/// Per-run counters that show whether the fuzzer reaches the intended situations.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stats {
-    pub(crate) steps: u64,
-    pub(crate) messages: u64,
-    pub(crate) leaders: u64,
-    pub(crate) committed: u64,
-    pub(crate) crashes: u64,
-    pub(crate) truncations: u64,
-    pub(crate) conf_changes: u64,
-    pub(crate) installs: u64,
-    pub(crate) transfers: u64,
-    pub(crate) reads_served: u64,
-    pub(crate) reads_rejected: u64,
-    /// Directed scenarios that were completed.
-    pub(crate) scenarios: u64,
-    /// How often the leader of an idle group was crashed; see `leader_exit`.
-    pub(crate) leader_exits: u64,
-    /// Disks that lost entries.
-    pub(crate) losses: u64,
-    /// Disks that were wiped, reverted, or forced to start a new cluster.
-    pub(crate) replaced_disks: u64,
-    /// Members that halted because they belonged to another history than a leader.
-    pub(crate) fork_halts: u64,
-    pub(crate) heal_ticks: u64,
-}
 
 /// Runs the fuzzer once. The same `seed` and `steps` always produce the same `Stats`.
 ///
@@ -109,13 +84,6 @@ pub fn run(seed: u64, steps: usize) -> Result<Stats, Violation> {
             .or_else(|| panic.downcast_ref::<&str>().map(|text| text.to_string()));
         Err(Violation::NoPanic(text.unwrap_or_default()))
     })
-}
-
-/// A snapshot transfer result not yet reported to the leader.
-struct SnapshotReport {
-    leader: NodeId,
-    follower: NodeId,
-    succeeded: bool,
 }
 
 /// The whole group with its network.

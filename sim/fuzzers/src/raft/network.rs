@@ -22,6 +22,13 @@ pub(crate) struct Network<M = Message> {
     pub(crate) reorder: bool,
 }
 
+/// A snapshot transfer result not yet reported to the leader.
+pub(crate) struct SnapshotReport {
+    pub(crate) leader: NodeId,
+    pub(crate) follower: NodeId,
+    pub(crate) succeeded: bool,
+}
+
 /// The result of picking a random message.
 pub(crate) enum Picked<M> {
     Nothing,

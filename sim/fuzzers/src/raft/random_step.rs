@@ -3,46 +3,10 @@
 use detcd_raft::NodeId;
 
 use crate::raft::Group;
-use crate::raft::fault_profile::FaultProfile;
+use crate::raft::fault_profile::Step;
 use crate::raft::member::{encode, generate_change};
 use crate::raft::network::Picked;
 use crate::raft::violation::Violation;
-use sim_machine::random::SimRng;
-
-/// What happens in one step.
-#[derive(Clone, Copy)]
-pub(super) enum Step {
-    Tick,
-    Sync,
-    Apply,
-    Propose,
-    Read,
-    RareEvent,
-    Deliver,
-}
-
-impl Step {
-    /// Picks a step by its per-mille weight. The remaining weight goes to message delivery.
-    pub(super) fn pick(profile: &FaultProfile, rng: &mut SimRng) -> Step {
-        let shares = [
-            (Step::Tick, profile.tick_per_mille),
-            (Step::Sync, profile.sync_per_mille),
-            (Step::Apply, profile.apply_per_mille),
-            (Step::Propose, 60),
-            (Step::Read, 40),
-            (Step::RareEvent, 40),
-        ];
-
-        let mut roll = rng.below(1000);
-        for (step, share) in shares {
-            if roll < share {
-                return step;
-            }
-            roll -= share;
-        }
-        Step::Deliver
-    }
-}
 
 impl Group {
     fn any_member(&mut self) -> NodeId {
@@ -224,50 +188,5 @@ impl Group {
             }
         }
         self.after_input(id)
-    }
-}
-
-#[cfg(test)]
-impl super::Stats {
-    pub(crate) fn add(&mut self, other: &Self) {
-        self.steps += other.steps;
-        self.messages += other.messages;
-        self.leaders += other.leaders;
-        self.committed += other.committed;
-        self.crashes += other.crashes;
-        self.truncations += other.truncations;
-        self.conf_changes += other.conf_changes;
-        self.installs += other.installs;
-        self.transfers += other.transfers;
-        self.reads_served += other.reads_served;
-        self.reads_rejected += other.reads_rejected;
-        self.scenarios += other.scenarios;
-        self.leader_exits += other.leader_exits;
-        self.losses += other.losses;
-        self.replaced_disks += other.replaced_disks;
-        self.fork_halts += other.fork_halts;
-        self.heal_ticks += other.heal_ticks;
-    }
-
-    /// Whether a sweep covered every expected kind of event.
-    pub(crate) fn covers_all_events(&self) -> bool {
-        [
-            self.leaders,
-            self.committed,
-            self.crashes,
-            self.truncations,
-            self.conf_changes,
-            self.installs,
-            self.transfers,
-            self.reads_served,
-            self.reads_rejected,
-            self.scenarios,
-            self.leader_exits,
-            self.losses,
-            self.replaced_disks,
-            self.fork_halts,
-        ]
-        .iter()
-        .all(|count| *count > 0)
     }
 }

@@ -2,10 +2,9 @@
 
 use detcd_raft::{ConfChange, Entry, EntryKind, HardState, NodeId, Write};
 
-use crate::raft::ELECTION_TICKS;
 use crate::raft::forks::ForkingGroup;
 use crate::raft::forks::replica::tag;
-use crate::raft::member::{decode, encode};
+use crate::raft::member::{ELECTION_TICKS, decode, encode};
 use crate::raft::violation::Violation;
 
 impl ForkingGroup {
@@ -70,8 +69,8 @@ impl ForkingGroup {
         ids
     }
 
-    /// Crashes a member, and gives it the copy of its disk that has `age` newer ones, or the oldest.
-    /// The current disk becomes the newest copy, so that a later fault can bring it back.
+    /// Crashes a member, and gives it the copy of its disk that has `age` newer ones, or the
+    /// oldest. The current disk becomes the newest copy, so that a later fault can bring it back.
     fn replace_disk(&mut self, id: NodeId, age: usize) {
         self.crash(id);
         self.stats.replaced_disks += 1;
@@ -131,8 +130,8 @@ impl ForkingGroup {
         replica.member.config.is_sole_founder = false;
     }
 
-    /// Partitions `side` from the other members, and lets it run for a while without message faults.
-    /// Random steps alone would rarely give it time to elect a leader, commit and compact.
+    /// Partitions `side` from the other members, and lets it run for a while without message
+    /// faults. Random steps alone would rarely give it time to elect a leader, commit and compact.
     fn run_apart(&mut self, side: &[NodeId]) -> Result<(), Violation> {
         self.network.heal();
         for other in self.ids().into_iter().filter(|id| !side.contains(id)) {

@@ -3,8 +3,8 @@
 
 use detcd_raft::{EntryKind, NodeId, RaftCore, majority};
 
-use crate::raft::ELECTION_TICKS;
 use crate::raft::forks::ForkingGroup;
+use crate::raft::member::ELECTION_TICKS;
 use crate::raft::violation::Violation;
 
 /// The recovery deadline. A member of another history can disrupt many elections.

@@ -1,10 +1,10 @@
 //! Runs in which disks are wiped, reverted or forced to start a new cluster, so that several
 //! histories reuse the same indexes and terms.
 //!
-//! Raft's guarantees do not hold across such a fork, but two others must: a member accepts no entry,
-//! snapshot, vote or acknowledgment from another history, and no healthy member halts. To check them
-//! independently of the core's stamps, the fuzzer gives every entry a unique identity, and follows
-//! it through messages, snapshots and disks.
+//! Raft's guarantees do not hold across such a fork, but two others must: a member accepts no
+//! entry, snapshot, vote or acknowledgment from another history, and no healthy member halts. To
+//! check them independently of the core's stamps, the fuzzer gives every entry a unique identity,
+//! and follows it through messages, snapshots and disks.
 
 mod checks;
 mod faults;
@@ -22,9 +22,9 @@ use self::replica::{Replica, Sender, TracedMessage};
 use self::tree::Tree;
 use crate::raft::fault_profile::FaultProfile;
 use crate::raft::member::{self, Member, PendingInstall};
-use crate::raft::network::Network;
+use crate::raft::network::{Network, SnapshotReport};
+use crate::raft::stats::Stats;
 use crate::raft::violation::Violation;
-use crate::raft::{SnapshotReport, Stats};
 use sim_machine::random::SimRng;
 
 /// A group whose history forks.

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use detcd_raft::{NodeId, RaftCore};
 
+use crate::raft::fault_profile::Step;
 use crate::raft::forks::ForkingGroup;
 use crate::raft::member::{encode, generate_change};
 use crate::raft::network::Picked;
-use crate::raft::random_step::Step;
 use crate::raft::violation::Violation;
 
 impl ForkingGroup {
