@@ -13,6 +13,7 @@
 use crate::core::RaftCore;
 use crate::lineage::{Continuity, Lineage};
 use crate::message::{Anchor, Index, Message, NodeId, Payload, Term};
+use crate::stamp::Origin;
 use crate::transition::Transition;
 use crate::violation::Violation;
 
@@ -40,6 +41,16 @@ impl RaftCore {
     /// Returns whether `message` may belong to this member's history. If not, it is handled here.
     pub(crate) fn check_history(&mut self, message: &Message) -> bool {
         let Message { from, term, ref payload, provenance, .. } = *message;
+
+        // Every member of a history with a stamped origin sends anchors. Without one, the sender's
+        // entries would be judged by their terms alone.
+        let is_stamped =
+            matches!(self.lineage().origin, Some(Origin::Founded(_) | Origin::Upgraded(_)));
+        if is_stamped && provenance.is_none() {
+            self.state.report(Violation::Unstamped { peer: from });
+            return false;
+        }
+
         match *payload {
             // The leader must learn of the halt, whatever its cause.
             Payload::Halted { .. } => return true,

@@ -19,6 +19,9 @@ pub enum Violation {
     Diverged { other: Option<NodeId>, commit: Index },
     /// `peer` holds another history, and its message was dropped.
     Forked { peer: NodeId },
+    /// `peer` runs a version without stamps, which this history does not admit. Its message was
+    /// dropped.
+    Unstamped { peer: NodeId },
     /// This member's log lists it as the sole voter, yet `leader` is leading or campaigning in the
     /// same cluster. Only an entry that this member committed could have added a second voter, so
     /// that entry must have been lost from its log.
@@ -46,6 +49,7 @@ impl Violation {
             | Violation::UnknownLeader { .. } => true,
             Violation::MajorityCorrupt
             | Violation::Forked { .. }
+            | Violation::Unstamped { .. }
             | Violation::FollowerHalted { .. }
             | Violation::FollowerAhead { .. }
             | Violation::TwoLeaders { .. }

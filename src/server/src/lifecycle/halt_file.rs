@@ -28,6 +28,24 @@ pub(crate) fn replacement_advice(flags: &Flags) -> String {
     )
 }
 
+/// Explains that this member's entries up to `commit` contradict the history of `other`.
+pub(crate) fn divergence_message(commit: u64, other: &str) -> String {
+    fork_message(&format!(
+        "this member has committed entries up to {commit}, and {other} has others. This data \
+         directory may be the only one with this member's history, so save its keys with \
+         `detcdutl salvage --data-dir DIR --backup FILE`"
+    ))
+}
+
+/// Explains how a cluster gets the two histories that `finding` describes, and what to do.
+pub(crate) fn fork_message(finding: &str) -> String {
+    format!(
+        "the cluster has two histories: {finding}. A majority has lost acknowledged writes, or has \
+         started on empty disks, from a backup or from older copies of its data. Keep all data \
+         directories, and choose one history (docs/runbooks/corruption.md)"
+    )
+}
+
 /// The `halted` file next to a member's WAL, which describes the cause and the remedy.
 #[derive(Clone, Debug)]
 pub(crate) struct HaltFile {

@@ -3,7 +3,7 @@
 mod halt_file;
 mod member_state;
 
-pub(crate) use halt_file::{HaltFile, replacement_advice};
+pub(crate) use halt_file::{HaltFile, divergence_message, fork_message, replacement_advice};
 pub(crate) use member_state::{Change, Conditions};
 pub use member_state::{MemberState, RequestPolicy};
 

@@ -2,7 +2,9 @@
 //! log can't be trusted.
 
 use crate::context::Context;
-use crate::lifecycle::{Change, HaltFile, Lifecycle, StopReason, replacement_advice};
+use crate::lifecycle::{
+    Change, HaltFile, Lifecycle, StopReason, divergence_message, fork_message, replacement_advice,
+};
 use crate::state::State;
 use detcd_env::{Disk, RateLimiter};
 use detcd_raft::Violation;
@@ -10,8 +12,6 @@ use detcd_storage::LOST_ENTRIES;
 use std::sync::Arc;
 
 const RUNBOOK: &str = "docs/runbooks/corruption.md";
-const FORK_CAUSES: &str = "A majority has lost acknowledged writes, or has started on empty disks, \
-    from a backup or from older copies of its data.";
 
 /// Handles Raft safety violations.
 pub(crate) struct Violations {
@@ -66,22 +66,19 @@ impl Violations {
                  directories. `detcdutl triage` finds the most complete one, and explains how to \
                  recover from it or with `detcdutl salvage` ({RUNBOOK})"
             ),
-            Violation::Diverged { other, commit } => {
-                let other =
-                    other.map(|other| format!("the leader {}", self.state.describe_member(other)));
-                format!(
-                    "the cluster has two histories: this member has committed entries up to \
-                     {commit} (revision {} or later), and {} has others. {FORK_CAUSES} This data \
-                     directory may be the only one with this member's history, so keep it, and \
-                     save its keys with `detcdutl salvage --data-dir DIR --backup FILE`. Then \
-                     choose one history ({RUNBOOK})",
-                    self.state.revision(),
-                    other.as_deref().unwrap_or("a snapshot")
-                )
-            }
-            Violation::Forked { peer } => format!(
-                "the cluster has two histories: member {} holds another one than this member, so \
-                 its messages are ignored. {FORK_CAUSES} Keep all data directories ({RUNBOOK})",
+            Violation::Diverged { other: Some(leader), commit } => divergence_message(
+                commit,
+                &format!("the leader {}", self.state.describe_member(leader)),
+            ),
+            Violation::Diverged { other: None, commit } => divergence_message(commit, "a snapshot"),
+            Violation::Forked { peer } => fork_message(&format!(
+                "member {} holds another one than this member, so its messages are ignored",
+                self.state.describe_member(peer)
+            )),
+            Violation::Unstamped { peer } => format!(
+                "ignoring member {}, which runs a version that is too old for this cluster: \
+                 upgrade it, and keep its data directory, which may hold another history \
+                 ({RUNBOOK})",
                 self.state.describe_member(peer)
             ),
             Violation::UnknownLeader { leader } => format!(
