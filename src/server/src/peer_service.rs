@@ -248,6 +248,7 @@ impl Peer for PeerService {
             feature_version: self.context.settings.feature_version,
             needed_feature_version: state.members.feature_version(),
             leader: view.leader.unwrap_or(0),
+            last_index: Some(view.last_index.max(state.applied().index)),
             is_state_untrusted,
             is_disk_full,
             is_draining,

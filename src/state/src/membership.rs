@@ -188,6 +188,19 @@ impl Members {
         self.downgrade_target = target.to_string();
     }
 
+    /// Whether `later` can be the membership at the same or a later index of the same log. In one
+    /// history, a known ID stays listed or removed, and a member that has run stays so.
+    ///
+    /// Members that bootstrap again on empty disks get their former IDs, so without stamps, this
+    /// is the only way to tell their new cluster from the old one.
+    pub fn may_precede(&self, later: &Members) -> bool {
+        let is_kept = |member: &Member| match later.get(member.id) {
+            Some(listed) => has_run(listed) || !has_run(member),
+            None => later.is_removed(member.id),
+        };
+        self.removed.is_subset(&later.removed) && self.iter().all(is_kept)
+    }
+
     /// Validates a membership change. All members check it against the same state at the same log
     /// index, so they either all accept it or all reject it.
     ///

@@ -18,19 +18,23 @@ const SEED: u64 = 1;
 /// The number of restarts in the soak test.
 const SWITCHES: usize = 60;
 
-/// A wiped majority halts the member whose data only the previous release has written.
+/// A wiped majority of either release halts the member whose data only the previous one has
+/// written.
 pub(crate) fn wiped_majority() -> Result<()> {
-    for new_keys in [1, 3 * OLD_KEYS] {
-        let mut cluster = Cluster::start(&settings::tool("DETCD_OLD")?, 3, &FLAGS)?;
+    let old = settings::tool("DETCD_OLD")?;
+    let new = settings::this_build();
+    for (binary, new_keys) in [(new, 1), (new, 3 * OLD_KEYS), (&*old, 3 * OLD_KEYS)] {
+        let mut cluster = Cluster::start(&old, 3, &FLAGS)?;
         put_keys(&cluster, 2, "old", OLD_KEYS)?;
         checkpoint_and_kill(&mut cluster, 2)?;
 
-        cluster.set_binary(settings::this_build());
+        cluster.set_binary(binary);
         for member in 0..2 {
             cluster.kill(member)?;
             cluster.wipe(member)?;
         }
         start(&mut cluster, &[0, 1])?;
+        cluster.set_binary(new);
         check_third_member_halts(&mut cluster, new_keys)?;
     }
     Ok(())

@@ -21,7 +21,7 @@ use crate::consensus::{Event, Replacement};
 use crate::data_files::restore::{LoadBudget, LoadError, Loader, build_state};
 use crate::integrity::compare::Rebuild;
 use crate::integrity::{policy, set_aside_copies};
-use crate::lifecycle::{MemberState, StopReason};
+use crate::lifecycle::{MemberState, StopReason, fork_message};
 use crate::metrics::hex;
 use crate::settings::KeyMemoryExceeded;
 use crate::transport::peer::Peer;
@@ -30,8 +30,10 @@ use bytes::{Buf, Bytes, BytesMut};
 use detcd_env::recorder;
 use detcd_env::recorder::Transfer as Step;
 use detcd_proto::raftpb::{FetchSnapshotRequest, SnapshotChunk};
-use detcd_raft::{Continuity, Index, NodeId, SnapshotOffer, Term};
-use detcd_state::apply::{Position, StateMachine, compatibility, recorded_hash, recorded_lineage};
+use detcd_raft::{Continuity, Index, NodeId, Origin, SnapshotOffer, Term};
+use detcd_state::apply::{
+    Position, StateMachine, compatibility, recorded_hash, recorded_lineage, recorded_members,
+};
 use detcd_state::mvcc::{Restored, Revision};
 use detcd_storage::data_file::{DataFile, DataFileMeta};
 use detcd_storage::manifest::Manifest;
@@ -219,6 +221,18 @@ async fn set_aside_if_distrusted(handles: &CheckpointHandles) -> Result<(), Stor
         handles.quarantine.report(policy::Event::FilesSetAside);
     }
     Ok(())
+}
+
+/// Whether a manifest's membership proves a fork from a state whose history has no stamps.
+fn contradicts_unstamped_state(handles: &CheckpointHandles, manifest: &Manifest) -> bool {
+    // A quarantined state proves nothing, and is set aside before a snapshot replaces it.
+    let is_quarantined = handles.lifecycle.is_quarantined();
+    let state = handles.state.read();
+    state.lineage.origin == Some(Origin::Unstamped)
+        && !is_quarantined
+        && manifest.applied_index >= state.applied().index
+        && recorded_members(&manifest.sections)
+            .is_some_and(|later| !state.members.may_precede(&later))
 }
 
 /// Preserves a copy of files that the leader's snapshot may or may not continue. A lagging member
@@ -504,16 +518,21 @@ impl Transfer {
         let (reply, continuity) = oneshot::channel();
         let last = Position { index: manifest.applied_index, term: manifest.applied_term };
         let _stopping = handles.inbox.send(Event::CheckLineage { last, lineage, reply }).await;
-        match continuity.await.map_err(|_| FetchError::Unwanted)? {
+        let mut continuity = continuity.await.map_err(|_| FetchError::Unwanted)?;
+        if contradicts_unstamped_state(handles, manifest) {
+            continuity = Continuity::Forked;
+        }
+
+        match continuity {
             Continuity::Unknown if source.has_lineage => {
                 set_aside_unverified(owner).await.map_err(FetchError::Storage)
             }
             Continuity::Continues | Continuity::Unknown => Ok(()),
             Continuity::Forked => {
-                tracing::error!(
-                    from = handles.state.describe_member(source.from),
-                    "rejected a snapshot of another history (docs/runbooks/corruption.md)"
-                );
+                let sender = handles.state.describe_member(source.from);
+                let finding =
+                    format!("the snapshot of {sender} holds another one than this member");
+                tracing::error!("{}", fork_message(&finding));
                 Err(FetchError::Unwanted)
             }
         }

@@ -59,7 +59,9 @@ impl Publisher {
     }
 
     /// Catches up before replacing published attributes. An outdated copy of the member cannot
-    /// catch up, and must not direct clients to itself before it is detected.
+    /// catch up, and must not direct clients to itself before it is detected. Neither must a member
+    /// publish itself in another history without stamps, which could then no longer be told from
+    /// its own (`Members::may_precede`).
     async fn may_publish(&self) -> bool {
         // The attributes may be in a committed entry that is not applied yet.
         self.status.wait_for_replay(&*self.context.clock).await;

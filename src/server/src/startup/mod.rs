@@ -18,3 +18,4 @@ pub(crate) mod recovery;
 pub(crate) mod server_config;
 pub(crate) mod start_error;
 pub(crate) mod statefulset;
+mod unstamped_history;

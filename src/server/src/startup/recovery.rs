@@ -5,7 +5,7 @@ use super::open::{Found, Opened, open_or_repair};
 use super::peer_probe::{check_forced, check_no_other_cluster, check_restored};
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
-use super::{corrupt_wal, identity, other_volumes};
+use super::{corrupt_wal, identity, other_volumes, unstamped_history};
 use crate::data_files::table::DataFileTable;
 use crate::integrity::set_aside_copies;
 use crate::lifecycle::HaltFile;
@@ -108,6 +108,9 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     }
     let is_corrupt = state.is_lost() || is_corrupt(&state, manifest.as_ref(), &data_dir)?;
     check_peers(config, env, manifest.as_ref(), &state, &log).await?;
+    if !is_corrupt && !config.force_new_cluster {
+        unstamped_history::check(config, env, &data_dir, &state, &log).await?;
+    }
 
     // Do this after all startup checks, or every failed attempt would leave a copy. A member
     // without any checkpoint sets its files aside when it receives a peer's state.
@@ -190,10 +193,15 @@ fn raft_log(log: WalState, state: &mut StateMachine, keep_entries: u64) -> Recov
         }
     }
 
+    // Peers are judged by the origin from the first message on, before the WAL has been replayed.
+    let mut lineage = state.lineage.clone();
+    let committed = log.entries.iter().take_while(|entry| entry.index <= log.hard_state.commit);
+    lineage.origin = lineage::lineage_after(lineage.clone(), applied.term, committed).origin;
+
     entries.extend(log.entries);
     Recovered {
         hard_state: log.hard_state,
-        lineage: state.lineage.clone(),
+        lineage,
         snapshot_index: base.index,
         snapshot_term: base.term,
         entries,

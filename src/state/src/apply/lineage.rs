@@ -71,7 +71,8 @@ pub fn lineage_after<'a>(
     for entry in entries {
         lineage.record(term, entry);
         term = entry.term;
-        if entry.kind == EntryKind::Normal
+        if matches!(lineage.origin, None | Some(Origin::Unstamped))
+            && entry.kind == EntryKind::Normal
             && let Ok(pb::Request { op: Some(op), .. }) = request::try_decode(&entry.data)
         {
             lineage.origin = origin_after(lineage.origin, &entry.data, &op);
