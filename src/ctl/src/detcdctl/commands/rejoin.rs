@@ -7,6 +7,7 @@
 //! cluster has accepted the new member, which is a learner until it has caught up, so no step
 //! endangers the quorum.
 
+use crate::detcdctl::commands::snapshot::Download;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::probe::{Probe, probe_cluster};
@@ -107,7 +108,7 @@ enum RejoinError {
     OtherMember { own: u64, steps: NextSteps },
     #[error(
         "this data directory belongs to member {own:x} of another history than the cluster at \
-         --endpoints. That cluster was restored or started anew on empty disks, so this directory \
+         --endpoints. That cluster was restored, or started on empty or old disks, so this directory \
          may hold data that it lacks: see docs/runbooks/disaster.md. Nothing was changed. To join \
          that cluster without this data, {steps}"
     )]
@@ -201,7 +202,7 @@ pub(super) async fn rejoin(args: Rejoin, peer_urls: Vec<String>, options: &Optio
     let replaced = match owner {
         Some(owner) => {
             let origins = directories.origin().await.zip(origin_of_leader(&probes));
-            check_owner(owner, origins, &listed, at_urls)?
+            check_owner(owner, origins, &listed, at_urls, &mut client, options).await?
         }
         None if locks.is_none() => return Err(RejoinError::DirectoryInUse.into()),
         None => check_no_owner(directories, &listed.members, at_urls, options).await?,
@@ -326,11 +327,13 @@ async fn finish_running(
 /// Checks that the directory, which belongs to `owner`, fits the cluster and the member at the
 /// given peer URLs. `origins` are those of the directory and the cluster, if both are known.
 /// Returns the member to remove.
-fn check_owner<'a>(
+async fn check_owner<'a>(
     owner: WalMetadata,
     origins: Option<(Origin, Origin)>,
     listed: &'a MemberListResponse,
     at_urls: Option<&'a Member>,
+    client: &mut Client,
+    options: &Options,
 ) -> Result<Option<&'a Member>> {
     let own = owner.member_id;
     let steps = NextSteps::new(/* needs_move */ true, at_urls);
@@ -364,7 +367,8 @@ fn check_owner<'a>(
             Err(RejoinError::OtherMember { own, steps }.into())
         }
         // An earlier run, an operator or `--force-new-cluster` may have removed the owner.
-        (None, Some(_) | None) => Ok(at_urls),
+        (None, Some(_) | None) if was_removed(own, client, options).await? => Ok(at_urls),
+        (None, Some(_) | None) => Err(RejoinError::OtherHistory { own, steps }.into()),
     }
 }
 
@@ -390,6 +394,18 @@ async fn check_no_owner<'a>(
             Err(RejoinError::NoOwner(NextSteps::new(/* needs_move */ false, at_urls)).into())
         }
     }
+}
+
+/// Whether the cluster has once removed member `id`. A founder's old disk has the same origin, and
+/// so may its empty disk without stamps, but knows none of the members that were added later.
+///
+/// Clients can see removed IDs only in a snapshot, whose `members_removed` bucket stores each
+/// directly before the value `removed`. Searching the stream needs no disk space.
+async fn was_removed(id: u64, client: &mut Client, options: &Options) -> Result<bool> {
+    println!("Reading a snapshot to check that member {id:x} was removed from this cluster.");
+
+    let download = Download::start_with_retries(client, options).await?;
+    download.contains(format!("{id:x}removed").as_bytes()).await
 }
 
 /// Checks that no member is down. If neither the directory nor the peer URLs identify the old

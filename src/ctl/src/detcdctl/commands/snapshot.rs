@@ -90,7 +90,10 @@ impl Download {
     }
 
     /// Repeats a failed start, as clientv3 does, until the command timeout has passed.
-    async fn start_with_retries(client: &mut Client, options: &Options) -> Result<Download> {
+    pub(super) async fn start_with_retries(
+        client: &mut Client,
+        options: &Options,
+    ) -> Result<Download> {
         let mut retry = Retry::repeatable();
         let started_at = Instant::now();
         loop {
@@ -103,6 +106,22 @@ impl Download {
             let time_left = options.client.command_timeout.saturating_sub(started_at.elapsed());
             timeout(time_left, client.recover(&mut retry, error)).await.map_err(|_| failure)??;
         }
+    }
+
+    /// Whether the backup contains these bytes. Stops reading at the first match.
+    pub(super) async fn contains(mut self, wanted: &[u8]) -> Result<bool> {
+        let mut bytes = Vec::new();
+        while let Some(chunk) = self.next_chunk {
+            // A match may begin in the previous chunk.
+            bytes.drain(..bytes.len().saturating_sub(wanted.len()));
+            bytes.extend_from_slice(&chunk.blob);
+            if bytes.windows(wanted.len()).any(|window| window[0] == wanted[0] && window == wanted)
+            {
+                return Ok(true);
+            }
+            self.next_chunk = self.chunks.message().await?;
+        }
+        Ok(false)
     }
 
     /// Writes the backup to a file. Returns the version of its format.

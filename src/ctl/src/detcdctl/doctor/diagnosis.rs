@@ -178,7 +178,9 @@ fn check_corrupt_files(probe: &Probe, metrics: &Metrics, report: &mut Report) {
 
 /// Reports a member that has detected a violation of Raft's guarantees.
 fn check_violations(probe: &Probe, metrics: &Metrics, report: &mut Report) {
-    if metrics.value_or_zero("detcd_raft_violations_total") > 0.0 {
+    // `check_forks` reports a fork, which also counts as a violation.
+    let knows_fork = probe.page.as_ref().is_some_and(|page| !page.forked_peers.is_empty());
+    if metrics.value_or_zero("detcd_raft_violations_total") > 0.0 && !knows_fork {
         let message = format!(
             "Since startup, {} has detected that a member lost Raft log entries.",
             probe.name()

@@ -43,6 +43,13 @@ impl History {
         self.lineage().contradicts(own, theirs) || other.lineage().contradicts(theirs, own)
     }
 
+    /// Whether stamps prove that one history is a prefix of the other.
+    pub(super) fn is_same_as(&self, other: &History) -> bool {
+        let index = self.index.min(other.index);
+        let start = self.lineage().term_at(index);
+        start.is_some_and(|start| start.stamp != 0) && start == other.lineage().term_at(index)
+    }
+
     /// The last entry that both histories are known to have.
     pub(super) fn last_shared(&self, other: &History) -> Option<Index> {
         // Terms without stamps can look the same and differ, which the origins may show.

@@ -82,7 +82,7 @@ fn differ(one: &Report, other: &Report) -> bool {
     // for it differs from one that kept running, but two halted members may agree.
     one.cluster_id != other.cluster_id
         || one.history.contradicts(&other.history)
-        || one.has_halted != other.has_halted
+        || (one.has_halted != other.has_halted && !one.history.is_same_as(&other.history))
 }
 
 /// Whether a majority of the voters that `newest` lists can restart without having lost entries.
@@ -207,5 +207,9 @@ mod tests {
         let histories = vec![vec![old], vec![first, second]];
         assert_eq!(Verdict::of(&reports), Verdict::SeveralHistories(histories));
         assert_eq!(old.history.last_shared(&first.history), Some(3));
+
+        // A member that has not met the other history's leader yet has not halted.
+        let same = [Report { has_halted: true, ..stamped(1, 25, 7) }, stamped(2, 24, 7)];
+        assert_eq!(Verdict::of(&same), Verdict::ForceNewCluster(&same[0]));
     }
 }
