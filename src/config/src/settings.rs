@@ -166,6 +166,11 @@ enum SettingError {
     ConnectionThreads(String),
     #[error("error parsing CompactionRetention: invalid {0:?}")]
     Retention(String),
+    #[error(
+        "--auto-compaction-retention must be a number of revisions in 'revision' mode (set to \
+         {0}): pass a number, or use --auto-compaction-mode=periodic"
+    )]
+    RetentionIsDuration(String),
     #[error("undefined auto-compaction-mode")]
     NoCompactionMode,
     #[error("unknown auto-compaction-mode {0:?}")]
@@ -619,10 +624,10 @@ impl Flags {
                 Duration::ZERO => Ok(AutoCompaction::Off),
                 period => Ok(AutoCompaction::Periodic(period)),
             },
-            ("revision", None) => match i64::try_from(duration?.as_nanos()) {
-                Ok(0) => Ok(AutoCompaction::Off),
-                Ok(revisions) => Ok(AutoCompaction::Revisions(revisions)),
-                Err(_) => Ok(AutoCompaction::Revisions(i64::MAX)),
+            // etcd retains as many revisions as the duration has nanoseconds, so it never compacts.
+            ("revision", None) => match duration? {
+                Duration::ZERO => Ok(AutoCompaction::Off),
+                _ => Err(SettingError::RetentionIsDuration(text.to_string())),
             },
             ("", _) => Err(SettingError::NoCompactionMode),
             (other, _) => Err(SettingError::UnknownCompactionMode(other.to_string())),

@@ -129,6 +129,7 @@ fn retention_accepts_hours_durations_and_revision_counts() {
     assert_eq!(read("periodic", "1.5h"), seconds(5400));
     assert_eq!(read("revision", "1000"), AutoCompaction::Revisions(1000));
     assert_eq!(read("revision", "0"), AutoCompaction::Off);
+    assert_eq!(read("revision", "0s"), AutoCompaction::Off);
 }
 
 #[test]
@@ -138,6 +139,9 @@ fn invalid_auto_compaction_settings_are_rejected() {
         "unknown auto-compaction-mode \"daily\""
     );
     assert_eq!(rejection(&["--auto-compaction-mode="]), "undefined auto-compaction-mode");
+    let rejected =
+        rejection(&["--auto-compaction-mode=revision", "--auto-compaction-retention=5m"]);
+    assert!(rejected.contains("must be a number of revisions"), "{rejected}");
     let rejected = rejection(&["--auto-compaction-retention=soon"]);
     assert_eq!(rejected, "error parsing CompactionRetention: invalid \"soon\"");
     assert!(rejection(&["--auto-compaction-retention=-1"]).contains("CompactionRetention"));
