@@ -203,6 +203,13 @@ async fn a_backup_with_a_changed_value_or_without_its_checksum_is_not_restored()
 
         assert!(!output.status.success() && output.stderr.contains(reason), "{output}");
         assert!(!data_dir.exists());
+
+        // Inspecting a database that was copied from etcd's data directory needs no checksum.
+        for words in [&["snapshot", "status"][..], &["hashkv"]] {
+            let output = detcdutl().args(words).arg(&file).run();
+            assert_eq!(output.status.success(), reason == "has no checksum", "{output}");
+            assert_eq!(output.status.success(), !output.stderr.contains(reason), "{output}");
+        }
     }
 }
 

@@ -16,7 +16,7 @@ use detcd_env::{Disk, RealDisk, Resolver};
 use detcd_net::check_advertised;
 use detcd_state::mvcc::HashResult;
 use detcd_storage::{
-    BackupError, BackupFile, BackupStatus, RestoreOptions, Wal, initial_cluster,
+    BackupDefect, BackupError, BackupFile, BackupStatus, RestoreOptions, Wal, initial_cluster,
     is_restore_unfinished, restore,
 };
 use futures::TryStreamExt;
@@ -137,9 +137,21 @@ pub(crate) fn defrag(args: &Defrag) -> Result<()> {
     Ok(())
 }
 
-/// Runs `snapshot status`, without verifying the file's checksum.
+/// Opens a backup and verifies its checksum, unless it has none because it was copied from etcd's
+/// data directory.
+async fn open_verified(file: &Path) -> Result<BackupFile, BackupError> {
+    let disk = RealDisk::blocking();
+    match BackupFile::open(&disk, file, /* skip_hash */ false).await {
+        Err(BackupError::Invalid { defect, .. }) if matches!(*defect, BackupDefect::NoChecksum) => {
+            BackupFile::open(&disk, file, /* skip_hash */ true).await
+        }
+        result => result,
+    }
+}
+
+/// Runs `snapshot status`.
 async fn print_status(file: &Path, format: &str) -> Result<()> {
-    let backup = BackupFile::open(&RealDisk::blocking(), file, true).await?;
+    let backup = open_verified(file).await?;
     let BackupStatus { hash, revision, total_key, total_size } = backup.status().await?;
     let row = [format!("{hash:x}"), revision.to_string(), total_key.to_string(), size(total_size)];
 
@@ -160,9 +172,9 @@ async fn print_status(file: &Path, format: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs `hashkv` on a backup, without verifying the file's checksum.
+/// Runs `hashkv` on a backup.
 pub(crate) async fn print_hash(args: &Hashkv, format: &str) -> Result<()> {
-    let backup = BackupFile::open(&RealDisk::blocking(), &args.file, true).await?;
+    let backup = open_verified(&args.file).await?;
     let HashResult { hash, compact_revision: compacted, hash_revision: revision } =
         backup.hash_kv(args.rev).await?;
 
