@@ -23,7 +23,15 @@ pub(crate) async fn current(client: &mut Client) -> Result<ResponseHeader> {
 
 /// Whether a compaction has made `revision` unreadable.
 pub(crate) async fn is_compacted(client: &mut Client, revision: i64) -> Result<bool> {
-    let request = RangeRequest { revision, serializable: true, ..probe() };
+    is_rejected_as_compacted(client, RangeRequest { revision, serializable: true, ..probe() }).await
+}
+
+/// Whether `revision` can be read despite all compactions that any member has applied so far.
+pub(crate) async fn is_still_readable(client: &mut Client, revision: i64) -> Result<bool> {
+    Ok(!is_rejected_as_compacted(client, RangeRequest { revision, ..probe() }).await?)
+}
+
+async fn is_rejected_as_compacted(client: &mut Client, request: RangeRequest) -> Result<bool> {
     match client.call_without_failover(request).await {
         Ok(_) => Ok(false),
         Err(error) if error.is(ApiError::Compacted) => Ok(true),

@@ -163,6 +163,9 @@ pub enum Error {
     /// The cluster no longer has this revision.
     #[error("the cluster has compacted revision {0}")]
     Compacted(i64),
+    /// A revision jump has skipped this revision.
+    #[error("the cluster skipped revision {0} after a restore or --force-new-cluster")]
+    Skipped(i64),
     /// A watch response exceeds `Settings::response_bytes_max`.
     #[error("the next revisions exceed the maximum response size")]
     TooLarge,

@@ -7,7 +7,7 @@ use crate::locate::RestoreTarget;
 use crate::replay::{Replay, Visitor, value_of};
 use bytes::Bytes;
 use detcd_proto::mvccpb::KeyValue;
-use detcd_state::mvcc::Record;
+use detcd_state::mvcc::{JumpFinder, Record};
 use detcd_storage::BackupFile;
 use futures::StreamExt;
 use std::collections::BTreeMap;
@@ -44,25 +44,30 @@ impl Archive {
 ///
 /// # Errors
 ///
-/// Fails if the snapshot is corrupt, or the revision is compacted or newer than the snapshot.
+/// Fails if the snapshot is corrupt, or the revision is compacted, skipped or newer than the
+/// snapshot.
 pub async fn read_snapshot(
     snapshot: &BackupFile,
     revision: Option<i64>,
     set: &KeySet,
 ) -> Result<(i64, Keys)> {
     let first = snapshot.decode().await?.compact_revision.max(1);
-    let mut last = first;
+    let mut finder = JumpFinder::new(first);
     let mut collector = Collector { set, keys: Keys::new() };
     let mut stream = snapshot.records();
     while let Some(record) = stream.next().await {
         let record = record?;
-        last = last.max(record.revision.main);
+        finder.push(record.revision.main);
         if revision.is_none_or(|revision| record.revision.main <= revision) {
             collector.record(record)?;
         }
     }
 
+    let (last, jumps) = finder.finish(snapshot.marker());
     let revision = revision.unwrap_or(last);
+    if jumps.skips(revision) {
+        return Err(Error::Skipped(revision));
+    }
     if !(first..=last).contains(&revision) {
         return Err(Error::RevisionOutsideBackup { revision, first, last });
     }

@@ -7,7 +7,7 @@ use crate::locate::{RecoveryPoint, RestoreTarget};
 use crate::name::{BaseName, Name, SegmentName};
 use bytes::Bytes;
 use detcd_proto::mvccpb::{self, event::EventType};
-use detcd_state::mvcc::{Record, Revision, Value};
+use detcd_state::mvcc::{JumpFinder, Record, Revision, Value};
 use detcd_storage::BackupFile;
 use futures::{StreamExt, stream};
 use prost::Message;
@@ -83,9 +83,11 @@ impl<'a> Replay<'a> {
     /// Passes the whole history to `visitor`. `unit` describes the revisions in progress reports.
     pub(crate) async fn run(&self, unit: &'static str, visitor: &mut dyn Visitor) -> Result<()> {
         let last = self.target.revision;
+        let mut finder = JumpFinder::new(self.base.compact_revision);
         let mut stream = self.snapshot.records().enumerate();
         while let Some((index, record)) = stream.next().await {
             let record = record?;
+            finder.push(record.revision.main);
             if record.revision.main > last {
                 break;
             }
@@ -93,6 +95,11 @@ impl<'a> Replay<'a> {
                 self.archive.progress(unit, record.revision.main, last);
             }
             visitor.record(record)?;
+        }
+
+        let (_, jumps) = finder.finish(self.snapshot.marker());
+        if jumps.skips(last) {
+            return Err(Error::Skipped(last));
         }
 
         let indexes = 0..self.segments.len();

@@ -151,6 +151,7 @@ impl Archive {
         .await?;
 
         let snapshot = BackupFile::from_file(file, Path::new("the test restore"), false).await?;
-        Ok(Trial { hash: snapshot.hash_kv(revision).await?.hash, key_count: restored.key_count })
+        // The snapshot ends at `revision`, or at the last write if that is the revision of a jump.
+        Ok(Trial { hash: snapshot.hash_kv(0).await?.hash, key_count: restored.key_count })
     }
 }

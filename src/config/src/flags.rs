@@ -581,6 +581,12 @@ flags! {
         "Force a single-member cluster after quorum loss. Writes that exist only on other members \
          are lost, so run 'detcdutl triage' first.",
     );
+    pub revision_jump: bool = on(
+        "revision-jump",
+        "true",
+        "After --force-new-cluster or a restore by etcd's tools, continue at a revision that no \
+         client has seen (detcd only).",
+    );
     pub unsafe_no_fsync: bool = on(
         "unsafe-no-fsync",
         "false",

@@ -5,7 +5,10 @@
 //! a member proposes, but never how an entry is applied.
 
 use detcd_proto::etcdserverpb::request_op::Request;
-use detcd_proto::etcdserverpb::{AlarmMember, AlarmType, PutRequest, RequestOp, TxnRequest};
+use detcd_proto::etcdserverpb::{
+    AlarmMember, AlarmResponse, AlarmType, PutRequest, RequestOp, TxnRequest,
+};
+use prost::{DecodeError, Message};
 use std::collections::BTreeSet;
 
 /// etcd's estimate of the per-key overhead.
@@ -56,36 +59,67 @@ impl Quota {
     }
 }
 
-/// The raised alarms, sorted by type and then by member.
+/// The raised alarms, each as its type and member, sorted in that order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Alarms(BTreeSet<(i32, u64)>);
+pub struct Alarms {
+    raised: BTreeSet<(i32, u64)>,
+    /// The raised alarms that a client has asked for, and that no member may disarm by itself.
+    held: BTreeSet<(i32, u64)>,
+}
 
 impl Alarms {
     /// Raises an alarm for a member. Returns true if it is new. As in etcd, an alarm of type NONE
     /// is ignored.
     pub fn activate(&mut self, member: u64, kind: AlarmType) -> bool {
-        kind != AlarmType::None && self.0.insert((kind as i32, member))
+        kind != AlarmType::None && self.raised.insert((kind as i32, member))
     }
 
     /// Disarms an alarm. Returns true if it was raised.
     pub(crate) fn deactivate(&mut self, member: u64, kind: AlarmType) -> bool {
-        self.0.remove(&(kind as i32, member))
+        self.held.remove(&(kind as i32, member));
+        self.raised.remove(&(kind as i32, member))
+    }
+
+    /// Keeps a raised NOSPACE alarm until a client disarms it. Members disarm no other type.
+    pub(crate) fn hold(&mut self, member: u64, kind: AlarmType) {
+        if kind == AlarmType::Nospace && self.is_raised_by(member, kind) {
+            self.held.insert((kind as i32, member));
+        }
+    }
+
+    /// Whether only a client may disarm this alarm.
+    pub fn is_held(&self, member: u64, kind: AlarmType) -> bool {
+        self.held.contains(&(kind as i32, member))
+    }
+
+    /// Encodes the held alarms for a checkpoint. The result is empty if there are none.
+    pub(crate) fn encode_held(&self) -> Vec<u8> {
+        let alarms = self.held.iter().map(|&(alarm, member)| alarm_member(member, alarm));
+        AlarmResponse { header: None, alarms: alarms.collect() }.encode_to_vec()
+    }
+
+    /// The inverse of `encode_held`.
+    pub(crate) fn decode_held(&mut self, encoded: &[u8]) -> Result<(), DecodeError> {
+        for alarm in AlarmResponse::decode(encoded)?.alarms {
+            self.hold(alarm.member_id, alarm.alarm());
+        }
+        Ok(())
     }
 
     /// Whether this member has raised this alarm.
     pub fn is_raised_by(&self, member: u64, kind: AlarmType) -> bool {
-        self.0.contains(&(kind as i32, member))
+        self.raised.contains(&(kind as i32, member))
     }
 
     /// Whether any member has raised this alarm, in which case all members must enforce it.
     pub fn is_raised(&self, kind: AlarmType) -> bool {
         let kind = kind as i32;
-        self.0.range((kind, 0)..=(kind, u64::MAX)).next().is_some()
+        self.raised.range((kind, 0)..=(kind, u64::MAX)).next().is_some()
     }
 
     /// The alarms of one type, or all alarms for `AlarmType::None`.
     pub fn list(&self, kind: AlarmType) -> Vec<AlarmMember> {
-        self.0
+        self.raised
             .iter()
             .filter(|(alarm, _)| kind == AlarmType::None || *alarm == kind as i32)
             .map(|&(alarm, member_id)| alarm_member(member_id, alarm))

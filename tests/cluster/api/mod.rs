@@ -1,5 +1,6 @@
 //! Client-visible API behavior beyond the results of ordinary requests.
 //!
+//! - [`alarms`]: alarms that a client raises.
 //! - [`grpc`]: deadlines, compression and other details of gRPC and HTTP.
 //! - [`invalid_input`]: invalid bytes and invalid requests.
 //! - [`leases`]: leases across restores.
@@ -7,6 +8,7 @@
 //! - [`require_leader`]: streams that close when the leader is lost.
 //! - [`websocket`]: the JSON gateway over WebSocket.
 
+mod alarms;
 mod grpc;
 mod invalid_input;
 mod leases;

@@ -1,6 +1,8 @@
 //! A generation never joins two histories, and never ends because of an election or a restart.
 
-use crate::archive::testbed::{BlockingClient, EXIT_CONFLICT, TIMEOUT, Testbed, put_request};
+use crate::archive::testbed::{
+    BlockingClient, EXIT_CONFLICT, EXIT_FAILURE, TIMEOUT, Testbed, put_request,
+};
 use anyhow::{Result, ensure};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
@@ -48,12 +50,13 @@ fn start_with_long_log(testbed: &mut Testbed, member: usize, flags: &[&str]) -> 
 }
 
 /// Suspends the archiver, as if it had not reconnected yet, and forces a one-member cluster.
-fn force_new_cluster(testbed: &mut Testbed, archiver: &Archiver) -> Result<()> {
+fn force_new_cluster(testbed: &mut Testbed, archiver: &Archiver, jumps: bool) -> Result<()> {
     signal(archiver.pid(), "-STOP");
     for member in 0..SURVIVOR {
         testbed.cluster.kill(member)?;
     }
-    start_with_long_log(testbed, SURVIVOR, &["--force-new-cluster"])
+    let jump_flag = format!("--revision-jump={jumps}");
+    start_with_long_log(testbed, SURVIVOR, &["--force-new-cluster", &jump_flag])
 }
 
 /// Resumes the archiver, which must exit without archiving anything from the new history.
@@ -71,6 +74,7 @@ fn expect_divergence(testbed: &mut Testbed, archiver: Archiver) -> Result<()> {
 }
 
 /// The survivor lacks ten archived writes, and then takes ten others that end in the same write.
+/// As in etcd, they reuse the lost revisions.
 fn check_forced_divergence(key: &str, is_compacted: bool) -> Result<()> {
     let mut testbed = Testbed::start(3)?;
     let archiver = testbed.start_archiver(FLAGS)?;
@@ -80,7 +84,7 @@ fn check_forced_divergence(key: &str, is_compacted: bool) -> Result<()> {
     archiver.wait_for_revision(revision)?;
     let archived = testbed.client.state()?;
 
-    force_new_cluster(&mut testbed, &archiver)?;
+    force_new_cluster(&mut testbed, &archiver, /* jumps */ false)?;
     assert_eq!(write_ten(&mut testbed.client, key, "new")?, revision);
     if is_compacted {
         testbed.client.call(CompactionRequest { revision, physical: true })?;
@@ -105,8 +109,53 @@ fn forced_cluster_with_equal_keys_but_other_revisions_is_not_joined() -> Result<
     check_forced_divergence("lost", /* is_compacted */ false)
 }
 
+/// The last archived revision is skipped, which must not be mistaken for a compaction.
 #[test]
-fn forced_cluster_that_lost_nothing_continues_the_generation() -> Result<()> {
+fn forced_cluster_that_jumped_over_archived_writes_is_not_joined() -> Result<()> {
+    for is_compacted in [false, true] {
+        let mut testbed = Testbed::start(3)?;
+        let archiver = testbed.start_archiver(FLAGS)?;
+        let revision = testbed.put_archived(&archiver, "shared")?.revision;
+        if is_compacted {
+            testbed.client.call(CompactionRequest { revision, physical: true })?;
+        }
+        leave_survivor_at(&mut testbed, revision)?;
+        archiver.wait_for_revision(write_ten(&mut testbed.client, "lost", "old")?)?;
+
+        force_new_cluster(&mut testbed, &archiver, /* jumps */ true)?;
+        expect_divergence(&mut testbed, archiver)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn forced_cluster_that_lost_nothing_begins_a_generation_after_its_jump() -> Result<()> {
+    let mut testbed = Testbed::start(3)?;
+    let archiver = testbed.start_archiver(FLAGS)?;
+    let shared = testbed.put_archived(&archiver, "shared")?;
+    leave_survivor_at(&mut testbed, shared.revision)?;
+
+    // No write precedes the new base, so it ends in the jump.
+    force_new_cluster(&mut testbed, &archiver, /* jumps */ true)?;
+    signal(archiver.pid(), "-CONT");
+    let jumped = testbed.client.state()?;
+    archiver.wait_for_revision(jumped.revision)?;
+    let later = testbed.put_archived(&archiver, "later")?;
+
+    assert_eq!(archiver.metric("generation")?, 2.0);
+    for state in [&shared, &jumped, &later] {
+        testbed.check_restore(state)?;
+    }
+    let skipped = format!("--at {}", shared.revision + 1);
+    testbed.check_restore_fails(&skipped, EXIT_FAILURE, "skipped revision")?;
+
+    testbed.run(&format!("undo later --to {} -y", shared.revision))?;
+    assert_eq!(testbed.client.state()?.keys, shared.keys);
+    Ok(())
+}
+
+#[test]
+fn forced_cluster_that_neither_lost_writes_nor_jumped_continues_the_generation() -> Result<()> {
     let mut testbed = Testbed::start(3)?;
     let archiver = testbed.start_archiver(FLAGS)?;
     testbed.client.put_leased("leased")?;
@@ -115,7 +164,7 @@ fn forced_cluster_that_lost_nothing_continues_the_generation() -> Result<()> {
     let shared = testbed.put_archived(&archiver, "shared")?;
     leave_survivor_at(&mut testbed, shared.revision)?;
 
-    force_new_cluster(&mut testbed, &archiver)?;
+    force_new_cluster(&mut testbed, &archiver, /* jumps */ false)?;
     signal(archiver.pid(), "-CONT");
     let state = testbed.put_archived(&archiver, "later")?;
 

@@ -28,5 +28,5 @@ fn printed_restore_command_quotes_the_file_name() -> Result<()> {
 
     let file = testbed.path("last night; $(date).db");
     let printed = testbed.ctl("archive restore TARGET").arg(&file).try_run_ok()?;
-    check_contains(&printed, &format!("snapshot restore '{}' --bump", file.display()))
+    check_contains(&printed, &format!("snapshot restore '{}' ", file.display()))
 }

@@ -36,7 +36,7 @@ fn restored_key_keeps_a_lease_that_was_revoked_later() -> Result<()> {
     testbed.put_archived(&archiver, "later")?;
 
     let mut restored = Testbed::boot_detcd(&testbed.check_restore(&state)?)?;
-    assert_eq!(restored.client.state()?, state);
+    assert_eq!(restored.client.state()?.keys, state.keys);
     let lease = restored.client.call(LeaseTimeToLiveRequest { id, keys: true })?;
     assert_eq!(lease.granted_ttl, TTL_SECS);
     assert_eq!(lease.keys, ["lock"]);

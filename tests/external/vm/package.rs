@@ -214,8 +214,7 @@ fn backs_up_by_the_timer(guest: &Guest) -> Result<()> {
 fn restore(guest: &Guest, backup: &str) -> Result<()> {
     const COMMANDS: &str = r"detcdutl set-aside move --data-dir /var/lib/detcd/default.etcd
 detcdutl snapshot restore $BACKUP --data-dir /var/lib/detcd/default.etcd \
-  --name $NAME --initial-advertise-peer-urls $PEER_URL --initial-cluster $ALL \
-  --bump-revision 1000000000 --mark-compacted
+  --name $NAME --initial-advertise-peer-urls $PEER_URL --initial-cluster $ALL
 chown -R detcd: /var/lib/detcd/default.etcd";
 
     let page = "runbooks/disaster.md";

@@ -33,6 +33,7 @@ mod quorum;
 mod real_client;
 mod restarts;
 mod reverts;
+mod revision_jumps;
 mod slow_disks;
 mod space;
 mod support;

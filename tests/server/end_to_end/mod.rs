@@ -163,8 +163,8 @@ fn members_with_alarm(server: &Server) -> Vec<u64> {
     alarms.iter().map(|alarm| alarm.member_id).collect()
 }
 
-/// A removed member cannot clear its NOSPACE alarm, so the cluster does. An alarm raised by a
-/// client for an ID that was never a member stays active.
+/// A removed member cannot clear its NOSPACE alarm, so the cluster does. An alarm for an
+/// ID that was never a member stays active.
 #[test]
 fn the_alarm_of_a_removed_member_is_cleared() {
     on_a_small_stack(async {
@@ -186,7 +186,7 @@ fn the_alarm_of_a_removed_member_is_cleared() {
                 member_id,
                 alarm: pb::AlarmType::Nospace.into(),
             };
-            let raised = machine.run(handle.maintenance.alarm(&caller, request)).await;
+            let raised = machine.run(handle.maintenance.alarm(&Caller::server(), request)).await;
             raised.unwrap();
         }
 

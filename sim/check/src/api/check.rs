@@ -626,7 +626,8 @@ impl Checker<'_> {
                 self.is_compacted_during(call, range.revision)
             }
             (Error::Compacted, Request::HashKV(hash)) => {
-                self.is_compacted_during(call, hash.revision)
+                let is_skipped = self.model.keys.end_of_jump_over(hash.revision).is_some();
+                is_skipped || self.is_compacted_during(call, hash.revision)
             }
             _ => false,
         }

@@ -387,16 +387,26 @@ impl<'a> Checker<'a> {
         false
     }
 
+    /// The end of the jump that skipped the last revision that a watcher claims to have seen.
+    fn end_of_lost_history(&self, watcher: &Watcher) -> Option<i64> {
+        let end = self.model.keys.end_of_jump_over(watcher.next_revision - 1);
+        end.filter(|end| watcher.next_revision < *end)
+    }
+
     /// The compact revision at the end of the stream.
     fn compacted(&self) -> i64 {
         self.states.last().map_or(0, |state| state.revisions.compacted)
     }
 
-    /// Checks that a watcher was canceled by its client, a lost permission or a compaction.
+    /// Checks that a watcher was canceled by its client, a lost permission, a compaction or a jump.
     fn check_canceled(&self, watcher: &Watcher, response: &WatchResponse) -> Verdict {
         let compact_revision = response.compact_revision;
         let is_justified = if compact_revision != 0 {
-            watcher.next_revision < compact_revision && compact_revision <= self.compacted()
+            // A compaction at a skipped revision is reported at the end of its jump.
+            let compacted = self.compacted();
+            let compacted = self.model.keys.end_of_jump_over(compacted).unwrap_or(compacted);
+            (watcher.next_revision < compact_revision && compact_revision <= compacted)
+                || self.end_of_lost_history(watcher) == Some(compact_revision)
         } else if response.cancel_reason.is_empty() {
             // An earlier cancel request was for another watcher with the same ID.
             let later = &self.stream.requests[watcher.first_later_request..];
@@ -433,6 +443,9 @@ impl<'a> Checker<'a> {
 
     /// Checks that `events` are exactly the watcher's next ones, and that its user may see them.
     fn check_events(&self, watcher: &Watcher<'a>, events: &[Event]) -> Verdict {
+        let has_lost_history = self.end_of_lost_history(watcher).is_some();
+        ensure(!has_lost_history, Guarantee::Reliable, "it resumed after a skipped revision")?;
+
         let last_revision = events.last().map_or(0, revision_of);
         let mut due: Vec<&Event> = self
             .undelivered(watcher)

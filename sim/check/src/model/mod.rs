@@ -35,6 +35,11 @@ pub(crate) struct State {
     pub auth: Rc<Users>,
     /// The active alarms, each as its `AlarmType` and a member ID.
     pub alarms: Rc<BTreeSet<(i32, u64)>>,
+    /// The member IDs of the NOSPACE alarms that only a client can disarm.
+    held_alarms: Rc<BTreeSet<u64>>,
+    feature_version: u32,
+    /// Whether the cluster was restored, and its revision has not jumped yet.
+    is_jump_pending: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -163,6 +168,9 @@ impl Model {
             leases: Rc::default(),
             auth: Rc::default(),
             alarms: Rc::default(),
+            held_alarms: Rc::default(),
+            feature_version: 1,
+            is_jump_pending: false,
         };
         Model { keys: Keys::default(), states: vec![empty], writes: BTreeMap::new() }
     }
@@ -192,6 +200,10 @@ impl Model {
         for lease in Rc::make_mut(&mut state.leases).values_mut() {
             lease.grant_index = 0;
         }
+
+        // A backup does not say who raised an alarm.
+        state.held_alarms = Rc::default();
+        state.is_jump_pending = true;
         Model { keys: self.keys, states: vec![state], writes: BTreeMap::new() }
     }
 
@@ -204,9 +216,10 @@ impl Model {
         {
             match op {
                 // An expiry counts only in the term of the leader that decided it.
-                Op::LeaseExpire(expire) if expire.term == entry.term => {
+                Op::LeaseExpire(expire) if expire.term == entry.term && !state.is_jump_pending => {
                     self.expire_leases(&mut state, expire)
                 }
+                Op::ClusterVersion(version) => self.set_version(&mut state, version),
                 // A rejected token changes nothing. `read` predicts the response to Authenticate.
                 Op::AuthToken(_) => _ = Rc::make_mut(&mut state.auth).apply(self.next_index(), op),
                 _ => self.apply_write(&mut state, logged, op),
@@ -235,6 +248,19 @@ impl Model {
         self.states.len() as u64
     }
 
+    /// Raises the feature version, and performs the revision jump that the entry may carry.
+    fn set_version(&mut self, state: &mut State, version: &raftpb::ClusterVersion) {
+        state.feature_version = state.feature_version.max(version.feature_version);
+
+        let proposed = version.jump_revision;
+        if proposed > 0 && (state.is_jump_pending || version.is_forced) {
+            let from = self.keys.revision();
+            let to = if proposed > from { proposed } else { from + 1_000_000_000 };
+            self.keys.jumps.push((from, to));
+            state.is_jump_pending = false;
+        }
+    }
+
     fn expire_leases(&mut self, state: &mut State, expire: &raftpb::LeaseExpire) {
         for (id, grant_index) in expire.ids.iter().zip(&expire.granted_at) {
             // The ID may have been revoked and granted again since. That new lease stays.
@@ -251,8 +277,11 @@ impl Model {
         let mut errors = alarm_errors(state, &request);
         errors.extend(self.auth_errors(state, logged, &request));
 
-        let expected =
-            if errors.is_empty() { self.execute(state, op, &request) } else { Err(errors) };
+        let expected = match &request {
+            _ if !errors.is_empty() => Err(errors),
+            Request::Alarm(alarm) => Ok(apply_alarm_of(state, alarm, logged.by_server)),
+            _ => self.execute(state, op, &request),
+        };
         self.writes.insert(self.next_index(), LoggedWrite { request, expected });
     }
 
@@ -301,7 +330,7 @@ impl Model {
         self.execute_other(state, op, request).map_err(|error| vec![error])
     }
 
-    /// Executes a compaction, or a change of leases, alarms, users or roles.
+    /// Executes a compaction, or a change of leases, users or roles.
     fn execute_other(
         &mut self,
         state: &mut State,
@@ -330,7 +359,6 @@ impl Model {
                 self.end_lease(state, revoke.id);
                 Ok(Response::LeaseRevoke(Default::default()))
             }
-            Request::Alarm(request) => Ok(apply_alarm(Rc::make_mut(&mut state.alarms), request)),
             _ => {
                 Rc::make_mut(&mut state.auth).apply(self.next_index(), op)?;
                 Ok(empty_auth_response(request))
@@ -492,7 +520,7 @@ impl Model {
 
         let response = match request {
             Request::Range(range) | Request::RangeStream(range) => {
-                match state.revisions.rejection(range.revision) {
+                match self.keys.read_rejection(state.revisions, range.revision) {
                     Some(error) => Err(error),
                     None => Ok(Response::Range(self.keys.range(range, state.revisions.newest))),
                 }
@@ -630,6 +658,23 @@ fn authenticate(auth: &Users, login: &AuthenticateRequest) -> Result<Response, E
     let hash = user.password.as_ref().ok_or(Error::NoPasswordUser)?;
     require(is_hash_of(hash, &login.password), Error::AuthFailed)?;
     Ok(Response::Authenticate(Default::default()))
+}
+
+/// Like `apply_alarm`, but from feature version 9 on, a member cannot disarm a NOSPACE alarm that a
+/// client has raised.
+fn apply_alarm_of(state: &mut State, request: &AlarmRequest, is_by_server: bool) -> Response {
+    if request.alarm() == AlarmType::Nospace && state.feature_version >= 9 {
+        let held = Rc::make_mut(&mut state.held_alarms);
+        match (request.action(), is_by_server) {
+            (AlarmAction::Activate, false) => _ = held.insert(request.member_id),
+            (AlarmAction::Deactivate, false) => _ = held.remove(&request.member_id),
+            (AlarmAction::Deactivate, true) if held.contains(&request.member_id) => {
+                return Response::Alarm(AlarmResponse::default());
+            }
+            _ => {}
+        }
+    }
+    apply_alarm(Rc::make_mut(&mut state.alarms), request)
 }
 
 /// Lists, activates or deactivates alarms. `raised` holds alarm types with member IDs.

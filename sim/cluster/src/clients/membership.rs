@@ -171,7 +171,7 @@ struct Operator {
     rng: SimRng,
     /// Sends every request to two members concurrently, like two uncoordinated operators.
     sends_to_two_members: bool,
-    /// Raises a NOSPACE alarm for a member before removing it. The removal must clear the alarm.
+    /// Raises a NOSPACE alarm for a member before removing it, and disarms it meanwhile.
     raises_alarm: bool,
     /// Slots for which a MemberAdd got no response, and may still take effect.
     unconfirmed_adds: BTreeSet<usize>,
@@ -354,11 +354,32 @@ impl Operator {
     /// Removes the member in `slot`, with retries. Returns whether it is known to be gone.
     async fn remove(&mut self, slot: usize) -> bool {
         let Some(id) = self.event_log.lock().id_of(slot) else { return false };
+        if !self.raises_alarm {
+            return self.remove_id(slot, id).await;
+        }
+
         let alarm = requests::space_alarm(AlarmAction::Activate, id);
-        if self.raises_alarm && self.caller.call_any(alarm).await.is_ok() {
+        if self.caller.call_any(alarm).await.is_ok() {
             self.event_log.reach("member removed with its alarm");
         }
 
+        // An alarm that a client raised does not clear itself. Keep it for about as long as a
+        // member would, whether or not the removal succeeds.
+        let mut second_operator = self.caller.fork();
+        let election = Duration::from_millis(self.cluster.plan().options.election_ms);
+        let disarming = async move {
+            for _ in 0..ATTEMPTS {
+                tokio::time::sleep(election / 2).await;
+                let disarm = requests::space_alarm(AlarmAction::Deactivate, id);
+                if second_operator.call_any(disarm).await.is_ok() {
+                    break;
+                }
+            }
+        };
+        futures::future::join(self.remove_id(slot, id), disarming).await.0
+    }
+
+    async fn remove_id(&mut self, slot: usize, id: u64) -> bool {
         for _ in 0..ATTEMPTS {
             // A leader transfers leadership before it is removed. Tell the checkers to expect that.
             if self.cluster.resolve(Target::Leader) == slot {

@@ -5,6 +5,7 @@ use crate::caller::Caller;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use detcd_proto::etcdserverpb::{DowngradeRequest, MoveLeaderRequest};
+use detcd_proto::raftpb::request::Op;
 use sim_check::causes::Cause;
 use sim_check::causes::ledger::ALL;
 use sim_check::guarantee::Guarantee;
@@ -32,7 +33,7 @@ pub async fn run(mut caller: Caller) {
 
 /// Deletes all keys and compacts, if the plan has quotas. Then clears the NOSPACE alarms that will
 /// not clear automatically. A healthy member must clear its own alarm, and removing a member must
-/// clear that member's alarm.
+/// clear that member's alarm, unless a client has raised it.
 pub async fn free_space(caller: &mut Caller, member: usize) {
     if !caller.cluster.plan().options.quotas.is_empty()
         && let Ok(deleted) = caller.call(member, requests::delete_all()).await
@@ -45,10 +46,20 @@ pub async fn free_space(caller: &mut Caller, member: usize) {
         let slot = caller.event_log().lock().ids.get(&id).copied();
         let is_serving = slot.is_some_and(|slot| caller.cluster.endpoints().contains(&slot));
         let is_removed = slot.is_some_and(|slot| caller.event_log().lock().is_removed(slot));
-        if !is_serving && !is_removed {
+        if (!is_serving && !is_removed) || was_raised_by_client(caller, id) {
             drop(caller.call(member, requests::space_alarm(AlarmAction::Deactivate, id)).await);
         }
     }
+}
+
+/// Whether the log has a client's request to raise an alarm for member `id`.
+fn was_raised_by_client(caller: &Caller, id: u64) -> bool {
+    let event_log = caller.event_log().lock();
+    let requests = event_log.history.entries.values().filter_map(|entry| entry.request.as_ref());
+    requests.filter(|request| !request.by_server).any(|request| {
+        matches!(&request.op, Some(Op::Alarm(alarm))
+            if alarm.member_id == id && alarm.action() == AlarmAction::Activate)
+    })
 }
 
 /// The IDs that have a NOSPACE alarm; none if the member does not respond.

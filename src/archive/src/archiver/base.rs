@@ -112,7 +112,7 @@ async fn inspect(file: Arc<dyn File>) -> Result<(i64, i64)> {
     let compact_revision = snapshot.decode().await?.compact_revision.max(0);
 
     // Compaction may have removed the newest records, and an empty store is at revision 1.
-    let mut revision = compact_revision.max(1);
+    let mut revision = snapshot.marker().unwrap_or(compact_revision.max(1));
     let mut stream = snapshot.records();
     while let Some(record) = stream.next().await {
         revision = revision.max(record?.revision.main);

@@ -189,7 +189,7 @@ impl Archiver {
 
         // If continuity cannot be proven, the recorder begins a new generation.
         match checked {
-            Ok(()) | Err(Error::TooLarge | Error::Unverifiable(_)) => Ok(()),
+            Ok(()) | Err(Error::Skipped(_) | Error::TooLarge | Error::Unverifiable(_)) => Ok(()),
             Err(error) => Err(error),
         }
     }

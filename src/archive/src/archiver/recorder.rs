@@ -83,7 +83,13 @@ impl<'a> Recorder<'a> {
             // These errors end the generation, and the next one begins on the same endpoint. After
             // any other error, try the next endpoint.
             if is_replaced
-                || matches!(error, Error::Compacted(_) | Error::TooLarge | Error::Unverifiable(_))
+                || matches!(
+                    error,
+                    Error::Compacted(_)
+                        | Error::Skipped(_)
+                        | Error::TooLarge
+                        | Error::Unverifiable(_)
+                )
             {
                 self.end_generation(&error);
                 context.clock.sleep(context.settings.retry_pause).await;

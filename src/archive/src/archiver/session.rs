@@ -50,7 +50,8 @@ impl<'a> Session<'a> {
     /// # Errors
     ///
     /// Returns [`Error::Diverged`] if the history does not continue it, and [`Error::Compacted`] or
-    /// [`Error::Unverifiable`] if that is unknown.
+    /// [`Error::Unverifiable`] if that is unknown. Returns [`Error::Skipped`] if it continues after
+    /// a revision jump, because the revisions of a generation are consecutive.
     pub(super) async fn open(
         context: &'a Context,
         tail: &'a mut Tail,
@@ -75,12 +76,47 @@ impl<'a> Session<'a> {
             waiting_marks: VecDeque::new(),
             complete_at: None,
         };
-        session.check_raft_index().await?;
+        let current = session.check_raft_index().await?;
         if !skips_overlap {
             session.check_overlap().await?;
         }
         session.check_voters().await?;
+        session.check_jump(current).await?;
         Ok(session)
+    }
+
+    /// Fails if a jump has skipped the next revision. Only a jump makes a revision unreadable while
+    /// the previous one can still be read.
+    async fn check_jump(&mut self, current: i64) -> Result<()> {
+        let next = self.overlap + 1;
+        if next < current
+            && cluster::is_compacted(&mut self.client, next).await?
+            && cluster::is_still_readable(&mut self.client, self.overlap).await?
+        {
+            return Err(Error::Skipped(next));
+        }
+        Ok(())
+    }
+
+    /// Whether a jump has skipped the unreadable `overlap` revision, so that archived writes are
+    /// lost. A compaction would also have made all earlier revisions unreadable.
+    async fn is_overlap_skipped(&mut self) -> Result<bool> {
+        if cluster::is_still_readable(&mut self.client, 1).await? {
+            return Ok(true);
+        }
+
+        // The cancellation of a watch is the only cheap response with the compact revision. Behind
+        // a proxy, it may come from a member that lags, so a read must confirm it.
+        let cluster_id = self.tail.generation.cluster_id;
+        let mut watch = RevisionWatch::connect(self.context, &self.client, cluster_id, 1).await?;
+        match self.context.clock.within(self.context.watch_timeout(), watch.next()).await {
+            Some(Err(Error::Compacted(last))) if last < self.overlap => {
+                cluster::is_still_readable(&mut self.client, last + 1).await
+            }
+            Some(Err(Error::Compacted(_)) | Ok(_)) => Ok(false),
+            Some(Err(error)) => Err(error),
+            None => Err(self.context.watch_stalled()),
+        }
     }
 
     /// Compares the cluster with the archive, unless the voters show that no history was lost.
@@ -129,24 +165,25 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Checks that the cluster's Raft log has not become shorter, and records its length.
+    /// Checks that the cluster's Raft log has not become shorter, and records its length. Returns
+    /// the cluster's revision.
     ///
     /// A cluster that was restored or wiped starts a new Raft log. This check detects such a
     /// cluster even if its revision was bumped, or if its events happen to match the archived ones.
-    async fn check_raft_index(&mut self) -> Result<()> {
+    async fn check_raft_index(&mut self) -> Result<i64> {
         let header = cluster::current(&mut self.client).await?;
         cluster::check_id(self.tail.generation.cluster_id, header.cluster_id)?;
         let status = self.client.call_without_failover(StatusRequest {}).await?;
 
         // Behind a proxy, the status may come from a member that lags.
         if status.header.unwrap_or_default().member_id != header.member_id {
-            return Ok(());
+            return Ok(header.revision);
         }
         if status.raft_index < self.tail.segment.raft_index {
             return Err(Error::Diverged(self.tail.revision()));
         }
         self.tail.segment.raft_index = status.raft_applied_index;
-        Ok(())
+        Ok(header.revision)
     }
 
     /// Verifies that the member has the generation's last revision, with identical events.
@@ -156,6 +193,9 @@ impl<'a> Session<'a> {
     async fn check_overlap(&mut self) -> Result<()> {
         let revision = self.overlap;
         if cluster::is_compacted(&mut self.client, revision).await? {
+            if self.is_overlap_skipped().await? {
+                return Err(Error::Diverged(revision));
+            }
             return Err(Error::Compacted(revision));
         }
 

@@ -103,15 +103,16 @@ pub(crate) struct Restore {
     /// Accept a file that has no checksum because it was copied from a data directory.
     #[arg(long)]
     skip_hash_check: bool,
-    /// Increase the revision by this amount, so that clients never see it go backward.
-    #[arg(long, value_name = "COUNT", default_value_t = 0)]
-    bump_revision: u64,
+    /// Increase the revision by this amount, or keep it with 0. By default, the restored cluster
+    /// jumps to a revision that no client has seen.
+    #[arg(long, value_name = "COUNT")]
+    bump_revision: Option<u64>,
     /// Start the restored cluster at this revision. If the snapshot's revision is already at least
     /// this high, increase it by --bump-revision instead. Requires --bump-revision and
     /// --mark-compacted.
     #[arg(long, value_name = "REVISION")]
     bump_revision_to: Option<i64>,
-    /// Mark the bumped revision as compacted (required with --bump-revision).
+    /// Mark the bumped revision as compacted (required with a positive --bump-revision).
     #[arg(long)]
     mark_compacted: bool,
     /// Do nothing if the directory already contains a WAL, for example from an earlier restore.
@@ -199,7 +200,8 @@ fn check_bump_flags(args: &Restore) -> Result<()> {
     /// Half of the revision space, so that the restored cluster never runs out of revisions.
     const BUMP_MAX: i64 = 1 << 62;
 
-    let has_bump = args.bump_revision > 0;
+    let bump = args.bump_revision.unwrap_or(0);
+    let has_bump = bump > 0;
     if let Some(target) = args.bump_revision_to {
         if !(1..=BUMP_MAX).contains(&target) {
             bail!("--bump-revision-to must be between 1 and {BUMP_MAX}");
@@ -215,7 +217,7 @@ fn check_bump_flags(args: &Restore) -> Result<()> {
     if has_bump != args.mark_compacted {
         bail!("--mark-compacted required if --bump-revision is set, and disallowed otherwise");
     }
-    if args.bump_revision > BUMP_MAX.unsigned_abs() {
+    if bump > BUMP_MAX.unsigned_abs() {
         bail!("--bump-revision must be at most {BUMP_MAX}");
     }
     Ok(())
@@ -224,7 +226,6 @@ fn check_bump_flags(args: &Restore) -> Result<()> {
 /// Runs `snapshot restore`: creates the data directory of one member of a new cluster.
 async fn restore_member(args: Restore) -> Result<()> {
     check_bump_flags(&args)?;
-    let bump_revision = if args.bump_revision > 0 { Some(args.bump_revision) } else { None };
 
     let name = args.name;
     let data_dir =
@@ -244,7 +245,7 @@ async fn restore_member(args: Restore) -> Result<()> {
         data_dir,
         wal_dir,
         skip_hash_check: args.skip_hash_check,
-        bump_revision,
+        bump_revision: args.bump_revision,
     };
 
     // The two flags may spell this member's URLs differently, such as by host name and by IP
@@ -335,15 +336,15 @@ pub(crate) fn is_backup_name(name: &str) -> bool {
     date.len() == 8 && time.len() == 6 && has_only_digits
 }
 
-/// The revision of a cluster restored from this backup without a bump. Does not verify the file's
-/// checksum.
+/// The revision of a backup. Does not verify the file's checksum.
 pub(crate) async fn revision_of(file: &Path) -> Result<i64, BackupError> {
     let backup = BackupFile::open(&RealDisk::blocking(), file, true).await?;
     let revisions = backup.records().map_ok(|record| record.revision.main);
     let last_record = revisions.try_fold(0, async |_, revision| Ok(revision)).await?;
 
-    // A compaction or a bump can be later than all records, and an empty store is at revision 1.
-    Ok(last_record.max(backup.decode().await?.compact_revision).max(1))
+    // A compaction or a jump can be later than all records, and an empty store is at revision 1.
+    let compact_revision = backup.decode().await?.compact_revision;
+    Ok(backup.marker().unwrap_or(last_record.max(compact_revision).max(1)))
 }
 
 /// The newest backup in a directory.

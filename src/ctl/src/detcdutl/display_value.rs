@@ -176,6 +176,10 @@ pub(crate) fn request(op: &Op) -> DisplayValue {
                 ("client_urls", list(&attributes.client_urls, |url| url.into())),
             ]),
         ),
+        Op::ClusterVersion(set) if set.jump_revision > 0 => named(
+            "cluster_version_set",
+            fields([("ver", (&set.version).into()), ("jump_revision", set.jump_revision.into())]),
+        ),
         Op::ClusterVersion(set) => {
             named("cluster_version_set", fields([("ver", (&set.version).into())]))
         }

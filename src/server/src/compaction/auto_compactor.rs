@@ -156,7 +156,7 @@ impl AutoCompactor {
                 .clock
                 .sleep(Duration::from_millis(REVISION_INTERVAL_MS.get() as u64))
                 .await;
-            let revision = self.state.revision().saturating_sub(retained_revisions);
+            let revision = self.state.read().store.revision_before(retained_revisions);
             if revision > 0 && revision != last && self.compact(revision).await {
                 last = revision;
             }

@@ -8,8 +8,10 @@ use crate::metrics::CLUSTER_VERSION;
 use crate::service::Proposer;
 use crate::state::State;
 use detcd_proto::raftpb::{ClusterVersion, MemberAttributes};
+use detcd_state::apply::operations::REVISION_JUMPS;
 use detcd_state::apply::request::Op;
 use detcd_state::membership::has_run;
+use detcd_state::mvcc::revision_at;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -120,13 +122,27 @@ impl Publisher {
         })
     }
 
+    /// The first version of a new cluster. In a restored one it also carries the revision jump, so
+    /// that no client is served before the jump.
+    async fn first_version(&self) -> ClusterVersion {
+        let mut version = ClusterVersion {
+            version: CLUSTER_VERSION.to_string(),
+            feature_version: self.proposer.feature_versions.of_new_cluster().await,
+            ..ClusterVersion::default()
+        };
+        if self.state.read().store.jumps().is_pending {
+            version.feature_version = version.feature_version.max(REVISION_JUMPS);
+            version.jump_revision = revision_at(self.context.clock.wall());
+        }
+        version
+    }
+
     /// Makes one attempt to propose what is missing: the cluster version, and this member's name
     /// and URLs.
     async fn publish(&self) {
         let lacks_version = self.state.read().members.cluster_version().is_empty();
         if lacks_version && self.status.view().is_leader {
-            let feature_version = self.proposer.feature_versions.of_new_cluster().await;
-            let version = ClusterVersion { version: CLUSTER_VERSION.to_string(), feature_version };
+            let version = self.first_version().await;
             // If this fails, the caller's loop tries again.
             let _again = self.proposer.propose_own(Op::ClusterVersion(version)).await;
         }

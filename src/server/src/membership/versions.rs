@@ -128,7 +128,7 @@ impl VersionMonitor {
         }
 
         tracing::info!(from = %current, to = %wanted, "changing the cluster version");
-        let version = ClusterVersion { version: format!("{wanted}.0"), feature_version: 0 };
+        let version = ClusterVersion { version: format!("{wanted}.0"), ..Default::default() };
         // On failure, the next periodic check retries the proposal.
         let _again = self.proposer.propose(&Caller::server(), Op::ClusterVersion(version)).await;
     }

@@ -463,6 +463,12 @@ impl Applier {
         if !outcome.revisions.is_empty() {
             charge(budget, self.watchers.publish(&outcome.revisions));
         }
+        if outcome.jumped {
+            let revision = state.store.revision();
+            tracing::info!(revision, "jumped past the revisions that clients may have seen");
+            self.watchers.hub().skip_to(revision);
+            self.watchers.wake();
+        }
         if outcome.compacted {
             self.sweep_progress.wake();
             self.watchers.wake();

@@ -22,7 +22,7 @@ use detcd_state::apply::buckets;
 use detcd_state::apply::buckets::{
     SmallBucket, put_record_head, put_record_tail, record_key, record_value_len, small_buckets,
 };
-use detcd_state::mvcc::{Export, RecordRef, Revision, Value, stored_key};
+use detcd_state::mvcc::{Export, RecordRef, Revision, Value};
 use detcd_storage::bbolt::{Payload, Plan, Writer};
 use detcd_storage::data_file::{DataFile, ReadAhead};
 use detcd_storage::data_file_writer::RECORD_COST_BYTES;
@@ -260,16 +260,6 @@ impl PinnedState {
             next: left_out.or(next),
         })
     }
-
-    /// If a restore has raised the revision above that of the `last` record, etcd marks it with an
-    /// item without a value. Returns the key of that item.
-    fn revision_marker(&self, last: i64) -> Option<Bytes> {
-        if last.max(self.compacted).max(1) >= self.revision {
-            return None;
-        }
-        let (key, len) = stored_key(self.revision, 0, false);
-        Some(Bytes::copy_from_slice(&key[..len]))
-    }
 }
 
 /// A record in a batch.
@@ -394,7 +384,8 @@ impl<'a> Walk<'a> {
             self.from = next;
             return true;
         }
-        if let Some(key) = self.pinned.revision_marker(self.last_main) {
+        let PinnedState { revision, compacted, .. } = *self.pinned;
+        if let Some(key) = buckets::revision_marker(revision, self.last_main, compacted) {
             end(key);
         }
         false

@@ -261,9 +261,9 @@ impl Proposer {
         }
         self.feature_versions.check_supported_by_all(feature_version).await?;
 
-        // Record the feature version in the log. The empty string leaves the cluster version
+        // Record the feature version in the log. An empty version leaves the cluster version
         // unchanged.
-        let raise = Op::ClusterVersion(ClusterVersion { version: String::new(), feature_version });
+        let raise = Op::ClusterVersion(ClusterVersion { feature_version, ..Default::default() });
         Box::pin(self.submit(&Identity::Server, raise, None)).await.map(|_| ())
     }
 }

@@ -1,6 +1,7 @@
 //! Raises and disarms this member's NOSPACE alarm, and disarms the alarms of removed members.
 //!
 //! The alarm has two causes: the data exceeds the quota, or the keys outgrow the leader's memory.
+//! An alarm that a client has raised is left for a client to disarm.
 
 use crate::admission::Admission;
 use crate::consensus::RaftStatus;
@@ -95,11 +96,12 @@ impl SpaceAlarm {
     fn due_action(&self, memory: KeyMemory) -> Option<AlarmAction> {
         let is_leader = self.status.view().is_leader;
         let state = self.state.read();
-        let is_raised =
-            state.alarms.is_raised_by(self.context.settings.member_id, AlarmType::Nospace);
+        let own_id = self.context.settings.member_id;
+        let is_raised = state.alarms.is_raised_by(own_id, AlarmType::Nospace);
         let for_quota = self.space.alarm_action(state.store.live_bytes(), is_raised);
 
         match memory {
+            _ if state.alarms.is_held(own_id, AlarmType::Nospace) => None,
             KeyMemory::Tight | KeyMemory::Exceeded if is_raised => None,
             KeyMemory::Exceeded if is_leader => Some(AlarmAction::Activate),
             _ => for_quota,
@@ -164,7 +166,8 @@ impl SpaceAlarm {
             let state = self.state.read();
             let raised =
                 state.alarms.list(AlarmType::Nospace).into_iter().map(|alarm| alarm.member_id);
-            raised.filter(|member| state.members.is_removed(*member)).collect()
+            let automatic = raised.filter(|id| !state.alarms.is_held(*id, AlarmType::Nospace));
+            automatic.filter(|member| state.members.is_removed(*member)).collect()
         };
 
         for member_id in removed {

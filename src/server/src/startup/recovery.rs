@@ -1,6 +1,7 @@
 //! Recovers a server from its data directory: checks that the member may start on the files that
 //! `open` has loaded, and applies `--force-new-cluster`.
 
+use super::forced_jump::ForcedJump;
 use super::open::{Found, Opened, open_or_repair};
 use super::peer_probe::{check_forced, check_no_other_cluster, check_restored};
 use super::server_config::ServerConfig;
@@ -121,8 +122,10 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     }
 
     let mut vote = corrupt_wal::reconcile(&mut votes, &mut wal, &mut log).await?;
+    let jump = ForcedJump { config, env, data_dir: &data_dir, was_forced };
     if config.force_new_cluster {
         let batch = new_cluster_batch(&state, &log, member_id, env.seed);
+        let batch = jump.add_to(batch, &log, vote.loss).await;
         warn_about_forced_cluster(&state, &log, vote.loss);
         wal.append(std::slice::from_ref(&batch)).await?;
         log.hard_state = batch.hard_state.unwrap_or(log.hard_state);
@@ -135,10 +138,9 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
         vote.is_alone = true;
         votes.store(vote).await?;
         clear_halt_marker(&data_dir).await?;
-        if !was_forced {
-            record_forced_cluster(&data_dir).await?;
-        }
+        record_forced_cluster(&data_dir, was_forced).await?;
     }
+    jump.record_flag().await;
 
     let core = Recovered {
         loss: vote.loss,
@@ -244,7 +246,11 @@ async fn was_forced(data_dir: &DataDir) -> bool {
 }
 
 /// Durably records the first forced startup.
-async fn record_forced_cluster(data_dir: &DataDir) -> Result<(), StorageError> {
+async fn record_forced_cluster(data_dir: &DataDir, was_forced: bool) -> Result<(), StorageError> {
+    if was_forced {
+        return Ok(());
+    }
+
     let disk = data_dir.disk();
     let path = data_dir.vote_dir().join(FORCED_FILE);
 

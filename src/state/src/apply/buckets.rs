@@ -26,7 +26,8 @@ use std::time::Duration;
 
 /// The bucket that holds the key-value records.
 pub const KEY: &str = "key";
-const META: &str = "meta";
+/// The bucket that holds the log position and the compact revision.
+pub const META: &str = "meta";
 /// The cluster version written to backups. A restored cluster renegotiates its version, with this
 /// as the minimum.
 const CLUSTER_VERSION: &str = "3.5.0";
@@ -263,6 +264,16 @@ fn to_json(value: &impl Serialize) -> Bytes {
 pub fn record_key(revision: Revision, tombstone: bool) -> ([u8; 18], usize) {
     let sub = u64::try_from(revision.sub).expect("sub-revisions are non-negative");
     stored_key(revision.main, sub, tombstone)
+}
+
+/// The key of the empty item that stores a `revision` beyond both the `last` record and the
+/// compaction, as after a jump. etcd's tools store a bumped revision in the same way.
+pub fn revision_marker(revision: i64, last: i64, compacted: i64) -> Option<Bytes> {
+    if last.max(compacted).max(1) >= revision {
+        return None;
+    }
+    let (key, len) = stored_key(revision, 0, false);
+    Some(Bytes::copy_from_slice(&key[..len]))
 }
 
 /// Writes the part of a record's encoded `KeyValue` that comes before the value's bytes. The

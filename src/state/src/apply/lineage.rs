@@ -140,8 +140,11 @@ mod tests {
     }
 
     fn version(nonce: u64, version: &str, feature_version: u32) -> Bytes {
-        let op =
-            Op::ClusterVersion(pb::ClusterVersion { version: version.into(), feature_version });
+        let op = Op::ClusterVersion(pb::ClusterVersion {
+            version: version.into(),
+            feature_version,
+            ..Default::default()
+        });
         request::encode_with_nonce(1, nonce, &Identity::Server, op)
     }
 

@@ -236,8 +236,8 @@ impl StateMachine {
             .wrapping_add(self.cluster_hash)
     }
 
-    /// Recomputes `cluster_hash`. Must be called after every change to the membership, the alarms
-    /// or the auth store.
+    /// Recomputes `cluster_hash`. Must be called after every change to the membership, the alarms,
+    /// the auth store or the jumps.
     pub(super) fn hash_cluster(&mut self) {
         let mut hash = Sha1::new();
         hash.update(self.members.encode());
@@ -252,6 +252,10 @@ impl StateMachine {
         } else {
             hash.update(self.auth.to_stored().encode_to_vec());
         }
+
+        // Both are empty until they are used, so members of older versions compute the same hash.
+        hash.update(self.store.jumps().encode_to_vec());
+        hash.update(self.alarms.encode_held());
 
         let digest = hash.finalize();
         self.cluster_hash =
@@ -488,7 +492,7 @@ impl StateMachine {
             RemainingWork::ConfChange(change) => {
                 return self.apply_conf_change(change, outcome).map(Some);
             }
-            RemainingWork::Op(op) => match self.apply_op(op, *now, outcome)? {
+            RemainingWork::Op(op) => match self.apply_op(op, identity, *now, outcome)? {
                 Progress::Complete(response) => return Ok(Some(response)),
                 Progress::Remaining(remaining) => remaining,
             },
@@ -544,7 +548,13 @@ impl StateMachine {
 
     /// Applies an operation, or begins one that takes several steps. The match has no wildcard, so
     /// a new operation does not compile until it has an effect here.
-    fn apply_op(&mut self, op: Op, now: Duration, outcome: &mut Outcome) -> Result<Progress> {
+    fn apply_op(
+        &mut self,
+        op: Op,
+        identity: &Identity,
+        now: Duration,
+        outcome: &mut Outcome,
+    ) -> Result<Progress> {
         let response = match op {
             Op::Put(_) => unreachable!("`execute_entry` applies a put"),
             Op::DeleteRange(request) => return Ok(Progress::write(Transaction::deletion(request))),
@@ -556,9 +566,9 @@ impl StateMachine {
             Op::LeaseExpire(expire) => return Ok(self.begin_expiry(expire)),
             Op::LeaseCheckpoint(checkpoint) => self.checkpoint_leases(checkpoint),
 
-            Op::Alarm(request) => self.alarm(&request),
+            Op::Alarm(request) => self.alarm(&request, identity),
             Op::MemberAttributes(attributes) => self.set_member_attributes(&attributes),
-            Op::ClusterVersion(version) => self.set_cluster_version(&version),
+            Op::ClusterVersion(version) => self.set_cluster_version(&version, outcome),
             Op::Downgrade(downgrade) => self.set_downgrade(&downgrade),
             Op::MemberUpdate(change) => self.apply_conf_change(change, outcome)?,
 
@@ -611,8 +621,16 @@ impl StateMachine {
         Response::Done
     }
 
-    /// Sets the cluster version unless it is empty, and raises the feature version.
-    fn set_cluster_version(&mut self, version: &raftpb::ClusterVersion) -> Response {
+    /// Sets the cluster version unless it is empty, raises the feature version, and jumps.
+    fn set_cluster_version(
+        &mut self,
+        version: &raftpb::ClusterVersion,
+        outcome: &mut Outcome,
+    ) -> Response {
+        if version.jump_revision > 0 && (version.is_forced || self.store.jumps().is_pending) {
+            self.store.jump(version.jump_revision);
+            outcome.jumped = true;
+        }
         if !version.version.is_empty() {
             self.members.set_cluster_version(&version.version);
         }
@@ -794,11 +812,12 @@ impl StateMachine {
 
     /// Returns the IDs of the leases that an expiry entry revokes. The entry is ignored if it was
     /// appended in a different term from the one in which the leader decided on it, because a later
-    /// leader may have renewed the leases (etcd issues 12528 and 15247).
+    /// leader may have renewed the leases (etcd issues 12528 and 15247). It is also ignored before
+    /// a pending jump, because its deletions would reuse revisions.
     fn expired(&mut self, expire: raftpb::LeaseExpire) -> Vec<i64> {
         let grants = expire.ids.into_iter().zip(expire.granted_at);
         let mut due: Vec<Grant> = grants.map(|(id, index)| Grant { id, index }).collect();
-        if expire.term != self.applied.term {
+        if self.store.jumps().is_pending || expire.term != self.applied.term {
             self.lessor.retry_expirations(&due);
             return Vec::new();
         }
@@ -821,7 +840,8 @@ impl StateMachine {
     }
 
     /// Lists, raises or disarms alarms, and returns the alarms concerned.
-    fn alarm(&mut self, request: &api::AlarmRequest) -> Response {
+    fn alarm(&mut self, request: &api::AlarmRequest, identity: &Identity) -> Response {
+        let is_by_client = *identity != Identity::Server;
         let member_id = request.member_id;
         let kind = request.alarm();
         let affected = vec![AlarmMember { member_id, alarm: kind.into() }];
@@ -829,7 +849,14 @@ impl StateMachine {
             AlarmAction::Get => self.alarms.list(kind),
             AlarmAction::Activate => {
                 self.alarms.activate(member_id, kind);
+                if is_by_client && self.members.feature_version() >= operations::HELD_ALARMS {
+                    self.alarms.hold(member_id, kind);
+                }
                 affected
+            }
+            // The member proposed this before it had applied the client's request.
+            AlarmAction::Deactivate if !is_by_client && self.alarms.is_held(member_id, kind) => {
+                Vec::new()
             }
             AlarmAction::Deactivate => {
                 let was_raised = self.alarms.deactivate(member_id, kind);

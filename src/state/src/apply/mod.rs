@@ -38,5 +38,6 @@ pub use membership_log::members_after;
 pub use outcome::{AuthEvent, LeaseEvent, Outcome, Response, RevisionChanges};
 pub use permission::Authorizer;
 pub use snapshot::{
-    BadSection, Image, encode_sections, recorded_hash, recorded_lineage, recorded_members,
+    BadSection, Image, encode_sections, jumps_section, recorded_hash, recorded_lineage,
+    recorded_members,
 };

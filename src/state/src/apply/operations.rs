@@ -12,6 +12,11 @@ use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 /// added or changes its effect, or when members handle each other's messages or files differently.
 /// A feature version is not used until every member supports it.
 pub const FEATURE_VERSION: u32 = 9;
+/// The feature version of revision jumps. A jump cannot wait for all members to report their
+/// versions, so it raises the feature version itself, which stops any older member.
+pub const REVISION_JUMPS: u32 = 9;
+/// The feature version from which only a client can disarm a NOSPACE alarm that a client raised.
+pub(crate) const HELD_ALARMS: u32 = 9;
 /// The feature version from which checkpoints do not list the keys attached to each lease.
 pub(crate) const LEASES_WITHOUT_KEYS: u32 = 8;
 /// The feature version from which a key whose lease was missing is attached to a later lease with

@@ -88,6 +88,8 @@ pub struct Outcome {
     pub auth: Option<AuthEvent>,
     /// Whether the compact revision changed, so that physical compaction needs to run.
     pub compacted: bool,
+    /// Whether the revision jumped, which creates no change for watchers.
+    pub jumped: bool,
     /// An accepted membership change, to be passed to the Raft core and the transport.
     pub conf_change: Option<raftpb::ConfChange>,
 }
@@ -104,6 +106,7 @@ impl Outcome {
             leases: Vec::new(),
             auth: None,
             compacted: false,
+            jumped: false,
             conf_change: None,
         }
     }

@@ -9,6 +9,7 @@ use crate::auth::stored::StoredAuth;
 use crate::auth::users::AuthStore;
 use crate::lease::Lessor;
 use crate::membership::Members;
+use crate::mvcc::jumps::Jumps;
 use crate::mvcc::store::{STATE_HASH_VERSION, Store};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::AlarmResponse;
@@ -26,7 +27,11 @@ const AUTH: &str = "auth";
 const HASH: &str = "state-hash";
 /// Versions without stamps skip this section, and omit it from their own checkpoints.
 const LINEAGE: &str = "optional-lineage";
-pub(super) const KNOWN_SECTIONS: [&str; 5] = [LEASES, MEMBERS, ALARMS, AUTH, HASH];
+/// These two are present only if they are not empty.
+const JUMPS: &str = "revision-jumps";
+const HELD_ALARMS: &str = "held-alarms";
+pub(super) const KNOWN_SECTIONS: [&str; 7] =
+    [LEASES, MEMBERS, ALARMS, AUTH, HASH, JUMPS, HELD_ALARMS];
 
 /// Invariant checks are skipped above this many records and leases, because they would stall a
 /// member started with `cargo run`.
@@ -78,6 +83,8 @@ impl StateMachine {
         let alarms = AlarmResponse { header: None, alarms: self.alarms.to_checkpoint() };
         let mut sections =
             encode_sections(&self.lessor, &self.members, &alarms, &self.auth.to_stored());
+        sections.extend(jumps_section(self.store.jumps()));
+        sections.extend(unless_empty(HELD_ALARMS, self.alarms.encode_held()));
         let hash = [&STATE_HASH_VERSION.to_le_bytes()[..], &self.state_hash().to_le_bytes()];
         sections.push((HASH.to_string(), Bytes::from(hash.concat())));
         sections.push((LINEAGE.to_string(), lineage::encode(&self.lineage)));
@@ -109,7 +116,7 @@ impl StateMachine {
     ///
     /// Fails if a section is missing or can't be decoded.
     pub fn from_image(
-        store: Store,
+        mut store: Store,
         applied: Position,
         sections: &[(String, Bytes)],
         min_ttl_secs: i64,
@@ -120,7 +127,14 @@ impl StateMachine {
             Members::decode(section(sections, MEMBERS)?).map_err(|error| bad(MEMBERS, error))?;
         let alarms = AlarmResponse::decode(section(sections, ALARMS)?.clone())
             .map_err(|error| bad(ALARMS, error))?;
-        let alarms = Alarms::restore(&alarms.alarms);
+        let mut alarms = Alarms::restore(&alarms.alarms);
+        if let Ok(held) = section(sections, HELD_ALARMS) {
+            alarms.decode_held(held).map_err(|error| bad(HELD_ALARMS, error))?;
+        }
+        if let Ok(jumps) = section(sections, JUMPS) {
+            let jumps = Jumps::decode(&jumps[..]).ok().filter(Jumps::is_valid);
+            store.set_jumps(jumps.ok_or_else(|| bad(JUMPS, "not a list of ascending revisions"))?);
+        }
         let mut machine = StateMachine::at(applied, store, lessor, members, alarms);
         machine.lineage = recorded_lineage(sections).ok_or_else(|| bad(LINEAGE, "malformed"))?;
 
@@ -158,6 +172,15 @@ pub fn encode_sections(
         sections.push((AUTH.to_string(), Bytes::from(auth.encode_to_vec())));
     }
     sections
+}
+
+/// The section for a store's jumps, unless it has none.
+pub fn jumps_section(jumps: &Jumps) -> Option<(String, Bytes)> {
+    unless_empty(JUMPS, jumps.encode_to_vec())
+}
+
+fn unless_empty(name: &str, encoded: Vec<u8>) -> Option<(String, Bytes)> {
+    (!encoded.is_empty()).then(|| (name.to_string(), Bytes::from(encoded)))
 }
 
 /// Returns the state hash saved in these sections, or `None` if it is absent or uses a different

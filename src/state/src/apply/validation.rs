@@ -9,9 +9,10 @@
 //! One check is deliberately stricter than etcd's: a compare with an unknown operator or target is
 //! rejected. etcd treats an unknown operator as satisfied and an unknown target as equal.
 
-use super::operations::FEATURE_VERSION;
+use super::operations::{FEATURE_VERSION, REVISION_JUMPS};
 use super::request::{self, Op};
 use crate::auth::ranges::Ranges;
+use crate::mvcc::jumps::PROPOSED_MAX;
 use bytes::Bytes;
 use detcd_proto::authpb::permission::Type;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -192,8 +193,12 @@ fn check_member_update(change: &ConfChange) -> Result<()> {
 }
 
 /// Rejects a feature version unknown to this build, which would prevent every member from
-/// restarting.
+/// restarting, and a jump that an older member would ignore or that could overflow.
 fn check_cluster_version(version: &ClusterVersion) -> Result<()> {
+    let jump_max = if version.feature_version < REVISION_JUMPS { 0 } else { PROPOSED_MAX };
+    if version.jump_revision > jump_max {
+        return Err(Error::NotCapable);
+    }
     if version.feature_version > FEATURE_VERSION { Err(Error::NotCapable) } else { Ok(()) }
 }
 

@@ -49,10 +49,10 @@ impl HashCursor {
     /// Starts an incremental hash for `step`. The cursor pins its records until dropped.
     ///
     /// # Errors
-    /// Returns `Compacted` if a positive `revision` is below the compact revision, or
-    /// `FutureRevision` if it is above the current revision.
+    /// Returns `Compacted` if a positive `revision` is below the compact revision or was skipped,
+    /// or `FutureRevision` if it is above the current revision.
     pub fn new(store: &Store, revision: i64) -> Result<HashCursor> {
-        if revision > 0 && revision < store.compacted {
+        if (revision > 0 && revision < store.compacted) || store.jumps.skips(revision) {
             return Err(Error::Compacted);
         }
         if revision > store.revision {

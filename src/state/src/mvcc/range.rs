@@ -310,7 +310,7 @@ impl Store {
             return Err(Error::FutureRevision);
         }
         let point = requested_point(request, latest);
-        if point.main <= self.compacted {
+        if point.main <= self.compacted || self.jumps.skips(request.revision) {
             return Err(Error::Compacted);
         }
         Ok(point)
@@ -323,7 +323,8 @@ impl Store {
         if request.revision > self.revision {
             return Err(Error::FutureRevision);
         }
-        if request.revision != 0 && request.revision < self.compacted {
+        let is_compacted = request.revision != 0 && request.revision < self.compacted;
+        if is_compacted || self.jumps.skips(request.revision) {
             return Err(Error::Compacted);
         }
         Ok(())

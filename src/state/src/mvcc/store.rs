@@ -4,6 +4,7 @@ use crate::mvcc::change::{Change, ColdValue};
 use crate::mvcc::digest::of_record;
 use crate::mvcc::hash_cursor::CompactionHashes;
 use crate::mvcc::index::Index;
+use crate::mvcc::jumps::Jumps;
 use crate::mvcc::key_index::{KeyId, KeyRevision, Keys};
 use crate::mvcc::log::{RevisionLog, Version};
 use crate::mvcc::next_pages::NextPages;
@@ -47,6 +48,7 @@ pub struct Store {
     pub(super) queues: Queues,
     pub(super) next_pages: NextPages,
     pub(super) revision: i64,
+    pub(super) jumps: Jumps,
     /// The number of changes made by the in-progress transaction.
     pub(super) unfinished: u32,
     /// Whether the in-progress transaction has attached a key to a lease or detached one.
@@ -95,6 +97,7 @@ impl Store {
             queues: Queues::default(),
             next_pages: NextPages::default(),
             revision: 1,
+            jumps: Jumps::default(),
             unfinished: 0,
             changes_lease_keys: false,
             pins: Pins::default(),
@@ -114,7 +117,7 @@ impl Store {
         self.revision = self.revision.saturating_add_unsigned(count);
     }
 
-    /// The revision of the last transaction that changed something.
+    /// The revision of the last transaction that changed something, or of a later jump.
     pub fn revision(&self) -> i64 {
         self.revision
     }

@@ -68,8 +68,14 @@ impl Hub {
     ///
     /// If a value can't be read now, the call returns false, and the caller must retry later.
     pub fn catch_up<H: History + ?Sized>(&mut self, history: &H, budget: StepBudget) -> bool {
-        if !self.cancel_compacted_watchers(history.compact_revision()) {
+        if !self.cancel_compacted_watchers(i64::MIN, history.compact_revision()) {
             return true;
+        }
+        for jump in history.jumps() {
+            // A watcher that resumes at the first skipped revision has seen only kept writes.
+            if !self.cancel_compacted_watchers(jump.from.saturating_add(2), jump.to) {
+                return true;
+            }
         }
 
         // Choose the watcher whose next revision starts this step.
@@ -105,17 +111,17 @@ impl Hub {
         self.is_behind()
     }
 
-    /// Cancels watchers whose next revision has been compacted. Their pending events are delivered
-    /// first. Returns false if there may be more than one step can cancel.
-    fn cancel_compacted_watchers(&mut self, compact_revision: i64) -> bool {
+    /// Cancels watchers whose next revision is in `from..compact_revision`. Their pending events
+    /// are delivered first. Returns false if there may be more than one step can cancel.
+    fn cancel_compacted_watchers(&mut self, from: i64, compact_revision: i64) -> bool {
         for _ in 0..STEP_WATCHERS_MAX.get() {
-            let Some(&(next, slot)) = self.behind.first() else { return true };
+            let Some(&(next, slot)) = self.behind.range((from, 0)..).next() else { return true };
             if next >= compact_revision {
                 return true;
             }
 
             self.work.add(1);
-            self.behind.pop_first();
+            self.behind.remove(&(next, slot));
             let watcher = self.watchers[slot as usize].as_mut().expect("a lagging watcher");
             watcher.state = WatcherState::Compacted { compact_revision };
             self.index.remove(&watcher.range, slot);

@@ -1,6 +1,6 @@
 //! Reads older events, for watchers that start in the past or have fallen behind.
 
-use crate::mvcc::{Change, HistoryQuery, Store};
+use crate::mvcc::{Change, HistoryQuery, Jump, Store};
 use detcd_env::Threshold;
 use detcd_proto::Result;
 use std::sync::Arc;
@@ -32,6 +32,11 @@ pub trait History {
     /// The lowest revision that can still be watched.
     fn compact_revision(&self) -> i64;
 
+    /// The completed revision jumps.
+    fn jumps(&self) -> &[Jump] {
+        &[]
+    }
+
     /// Reads complete revisions, and returns the changes that `query` selects.
     ///
     /// A small request can delete gigabytes, so a revision with too many previous values on disk is
@@ -54,7 +59,12 @@ pub trait History {
 
 impl History for Store {
     fn compact_revision(&self) -> i64 {
-        Store::compact_revision(self)
+        // Clients resume at this revision, so it must not be a skipped one.
+        Store::jumps(self).skip_forward(Store::compact_revision(self))
+    }
+
+    fn jumps(&self) -> &[Jump] {
+        &Store::jumps(self).completed
     }
 
     fn history(&self, query: HistoryQuery) -> Result<Revisions> {

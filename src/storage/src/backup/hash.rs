@@ -31,7 +31,7 @@ impl BackupFile {
 
         // Records after `up_to` are read too, so that corruption is found wherever it is.
         let mut hash = crc32c::crc32c(buckets::KEY.as_bytes());
-        let mut last_revision = compact_revision.max(1);
+        let mut last_revision = self.marker().unwrap_or(compact_revision.max(1));
         let mut stream = self.records().enumerate();
         while let Some((position, record)) = stream.next().await {
             let record = record?;

@@ -8,5 +8,6 @@ pub(crate) mod error;
 pub mod etcd_wal;
 mod hash;
 mod key_digest;
+mod marker;
 pub(crate) mod restore;
 mod restored_id;

@@ -10,6 +10,7 @@ use crate::backup::bbolt::reader::{Bucket, Database, Item};
 use crate::backup::error::{BackupDefect, BackupError, RestoreError};
 use crate::backup::etcd_wal::InitialMember;
 use crate::backup::key_digest::key_digest;
+use crate::backup::marker::find_marker;
 use crate::backup::restored_id::RestoredId;
 use crate::checkpoint::manifest::Manifest;
 use crate::data_dir::DataDir;
@@ -28,13 +29,13 @@ use detcd_proto::etcdserverpb::{AlarmResponse, AlarmType};
 use detcd_proto::raftpb::MemberAttributes;
 use detcd_raft::{ConfState, HardState};
 use detcd_state::apply::buckets::{Decoded, decode_record};
-use detcd_state::apply::operations::NEGATIVE_LEASE_IDS;
-use detcd_state::apply::{buckets, encode_sections};
+use detcd_state::apply::operations::{NEGATIVE_LEASE_IDS, REVISION_JUMPS};
+use detcd_state::apply::{buckets, encode_sections, jumps_section};
 use detcd_state::counter::COUNTER_MAX;
 use detcd_state::lease::Lessor;
 use detcd_state::membership::{Members, member_id};
-use detcd_state::mvcc::{Record, Restore, Restored, Revision, Store, Value};
-use futures::future::BoxFuture;
+use detcd_state::mvcc::{JumpFinder, Jumps, Record, Restore, Restored, Revision, Store, Value};
+use futures::future::{BoxFuture, ready};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,7 +87,8 @@ pub struct RestoreOptions {
     pub wal_dir: Option<PathBuf>,
     /// Accept a file without a checksum, such as one copied from a data directory.
     pub skip_hash_check: bool,
-    /// Raise the revision by this number, and compact up to the new revision.
+    /// Raise the revision by this number, and compact up to the new revision. 0 does neither. With
+    /// `None`, the new cluster jumps to a revision of its choice before it serves clients.
     pub bump_revision: Option<u64>,
 }
 
@@ -97,7 +99,7 @@ pub struct RestoredMember {
     pub cluster_id: u64,
     /// The ID of the new member.
     pub member_id: u64,
-    /// The store's revision.
+    /// The store's revision, before any jump.
     pub revision: i64,
     /// The compact revision, or -1 if the store was never compacted.
     pub compact_revision: i64,
@@ -112,6 +114,7 @@ pub struct BackupFile {
     path: PathBuf,
     database: Database,
     buckets: Vec<(Bytes, Bucket)>,
+    marker: Option<i64>,
 }
 
 impl BackupFile {
@@ -169,10 +172,13 @@ impl BackupFile {
         }
 
         let buckets = database.buckets().await?;
-        if !buckets.iter().any(|(name, _)| name == buckets::KEY) {
-            return Err(BackupDefect::NoKeyBucket);
-        }
-        Ok(BackupFile { path: path.to_path_buf(), database, buckets })
+        let marker = find_marker(&database, &buckets).await?;
+        Ok(BackupFile { path: path.to_path_buf(), database, buckets, marker })
+    }
+
+    /// The backup's revision if no write has followed the last jump. It is beyond all `records`.
+    pub fn marker(&self) -> Option<i64> {
+        self.marker
     }
 
     fn error(&self, defect: impl Into<BackupDefect>) -> BackupError {
@@ -203,7 +209,9 @@ impl BackupFile {
             last = record.revision;
             Ok(record)
         });
-        records.boxed()
+
+        // The member that wrote the marker has no such record, so it must not be restored or hashed.
+        records.try_filter(|record| ready(Some(record.revision.main) != self.marker)).boxed()
     }
 
     /// Reads a small bucket's keys and values in order. A missing bucket is treated as empty.
@@ -280,7 +288,7 @@ impl BackupFile {
                     status.revision = record.revision.main;
                     if record.tombstone {
                         live_keys.remove(&key_digest(&record.key));
-                    } else {
+                    } else if Some(status.revision) != self.marker {
                         live_keys.insert(key_digest(&record.key));
                     }
                 }
@@ -300,7 +308,8 @@ impl BackupFile {
     pub async fn store(&self) -> Result<Store, BackupError> {
         let decoded = self.decode().await?;
         // `Restore` raises the revision to that of the newest record.
-        let restored = Restored { revision: 1, compact_revision: decoded.compact_revision };
+        let revision = self.marker.unwrap_or(1);
+        let restored = Restored { revision, compact_revision: decoded.compact_revision };
         let mut restore = Restore::new(None, restored);
         let mut stream = self.records();
         while let Some(record) = stream.next().await {
@@ -452,7 +461,8 @@ pub fn restore_as<'a>(
         // of a file ID are the lower 32 bits of the member ID.
         let first_file = (own_id << 32) + 1;
         let mut writer = DataFiles::new(disk.clone(), data_dir.checkpoint_dir(), first_file);
-        let compacts_all = options.bump_revision.is_some();
+        let compacts_all = options.bump_revision.is_some_and(|bump| bump > 0);
+        let mut finder = JumpFinder::new(decoded.compact_revision);
         let mut id =
             RestoredId::new(if compacts_all { i64::MAX } else { decoded.compact_revision });
         let mut lease_by_key: BTreeMap<Bytes, i64> = BTreeMap::new();
@@ -461,6 +471,7 @@ pub fn restore_as<'a>(
             let record = record?;
             check_first_revision(record.version)?;
             track_lease(&mut lease_by_key, &record);
+            finder.push(record.revision.main);
             writer.push(record, &mut id).await?;
         }
         for (key, lease) in lease_by_key {
@@ -469,13 +480,13 @@ pub fn restore_as<'a>(
                 lessor.attach(&key, lease);
             }
         }
-        let (files, last_revision) = writer.finish().await?;
+        let files = writer.finish().await?;
 
-        let Restored { revision, compact_revision } =
-            first_revisions(last_revision, decoded.compact_revision, options.bump_revision)?;
+        let (restored, jumps) = first_revisions(backup, finder, &decoded, options.bump_revision)?;
+        let Restored { revision, compact_revision } = restored;
 
         // As in etcd, the new cluster begins as if one entry had added each member.
-        let cluster_id = id.finish(&members, Restored { revision, compact_revision }, &decoded);
+        let cluster_id = id.finish(&members, restored, &jumps, &decoded);
         let index = members.len() as u64;
         let manifest = Manifest {
             sequence: 1,
@@ -491,7 +502,7 @@ pub fn restore_as<'a>(
             revision,
             compact_revision,
             next_file: first_file + files.len() as u64,
-            sections: sections(&lessor, &members, &decoded),
+            sections: sections(&lessor, &members, &jumps, &decoded),
             files: files.clone(),
         };
         manifest.store(&*disk, &data_dir.checkpoint_dir()).await?;
@@ -511,21 +522,28 @@ pub fn restore_as<'a>(
     })
 }
 
-/// The revisions at which the restored store starts. A `bump` also compacts all history.
+/// The revisions and jumps with which the restored store starts, once `finder` has seen all records.
+/// See `RestoreOptions::bump_revision` for `bump`.
 fn first_revisions(
-    last_revision: i64,
-    mut compact_revision: i64,
+    backup: &BackupFile,
+    finder: JumpFinder,
+    decoded: &Decoded,
     bump: Option<u64>,
-) -> Result<Restored, RestoreError> {
-    let mut revision = last_revision.max(compact_revision).max(1);
-    if let Some(bump) = bump {
-        let raised = i64::try_from(bump).ok().and_then(|bump| revision.checked_add(bump));
-        revision = raised.ok_or(RestoreError::RevisionOverflow)?;
-        compact_revision = revision;
+) -> Result<(Restored, Jumps), RestoreError> {
+    let (mut revision, mut jumps) = finder.finish(backup.marker);
+    let mut compact_revision = decoded.compact_revision;
+    match bump {
+        None => jumps.is_pending = true,
+        Some(0) => {}
+        Some(bump) => {
+            revision = revision.checked_add_unsigned(bump).ok_or(RestoreError::RevisionOverflow)?;
+            compact_revision = revision;
+            jumps = Jumps::default();
+        }
     }
 
     check_first_revision(revision)?;
-    Ok(Restored { revision, compact_revision })
+    Ok((Restored { revision, compact_revision }, jumps))
 }
 
 /// Creates an empty log that begins after `index`.
@@ -612,21 +630,32 @@ fn membership(options: &RestoreOptions) -> Result<(Members, u64), RestoreError> 
     Ok((members, member_id(&listed, token, None)))
 }
 
-/// Encodes the state that the manifest holds: leases, members, alarms and auth.
-fn sections(lessor: &Lessor, members: &Members, decoded: &Decoded) -> Vec<(String, Bytes)> {
+/// Encodes the state that the manifest holds: leases, members, alarms, auth and jumps.
+fn sections(
+    lessor: &Lessor,
+    members: &Members,
+    jumps: &Jumps,
+    decoded: &Decoded,
+) -> Vec<(String, Bytes)> {
     // Clear the names: a member without one counts as not started yet.
     let mut unnamed = members.clone();
     for member in members.iter() {
         unnamed.set_attributes(&MemberAttributes { id: member.id, ..Default::default() });
     }
 
-    // Older versions do not support negative lease IDs, so they must not join this cluster.
+    // Older versions support neither negative lease IDs nor jumps, so they must not join.
     if decoded.leases.iter().any(|lease| lease.id < 0) {
         unnamed.raise_feature_version(NEGATIVE_LEASE_IDS);
     }
+    let jumps = jumps_section(jumps);
+    if jumps.is_some() {
+        unnamed.raise_feature_version(REVISION_JUMPS);
+    }
 
     let alarms = AlarmResponse { header: None, alarms: decoded.alarms.list(AlarmType::None) };
-    encode_sections(lessor, &unnamed, &alarms, &decoded.auth)
+    let mut sections = encode_sections(lessor, &unnamed, &alarms, &decoded.auth);
+    sections.extend(jumps);
+    sections
 }
 
 /// Tracks the lease of the newest version of each key.
@@ -691,10 +720,10 @@ impl DataFiles {
         Ok(())
     }
 
-    /// Returns all written files, and the revision of the last record.
-    async fn finish(mut self) -> Result<(Vec<DataFileMeta>, i64), StorageError> {
+    /// Returns all written files.
+    async fn finish(mut self) -> Result<Vec<DataFileMeta>, StorageError> {
         self.close().await?;
-        Ok((self.done, self.last_revision))
+        Ok(self.done)
     }
 }
 

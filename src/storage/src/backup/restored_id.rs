@@ -10,14 +10,15 @@
 use detcd_proto::etcdserverpb::AlarmType;
 use detcd_state::apply::buckets::Decoded;
 use detcd_state::membership::{Members, cluster_id};
-use detcd_state::mvcc::{Record, Restored};
+use detcd_state::mvcc::{Jumps, Record, Restored};
+use prost::Message;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
 /// Computes the ID from the records of a backup.
 ///
-/// The result for a backup must never change, because the members of one cluster may be restored by
-/// different versions. A test pins the ID of a known backup.
+/// The result for a restored state must never change, because the members of one cluster may be
+/// restored by different versions. A test pins the ID of a known backup.
 pub(crate) struct RestoredId {
     /// The compact revision of the restored store.
     compact_revision: i64,
@@ -57,7 +58,13 @@ impl RestoredId {
     }
 
     /// Computes the cluster ID from the members, the pushed records and the rest of the backup.
-    pub(crate) fn finish(self, members: &Members, restored: Restored, decoded: &Decoded) -> u64 {
+    pub(crate) fn finish(
+        self,
+        members: &Members,
+        restored: Restored,
+        jumps: &Jumps,
+        decoded: &Decoded,
+    ) -> u64 {
         let mut hash = Sha256::new();
         hash.update(cluster_id(members.iter().map(|member| member.id)).to_be_bytes());
         add_numbers(&mut hash, &[restored.revision, restored.compact_revision]);
@@ -82,6 +89,9 @@ impl RestoredId {
             hash.update(alarm.member_id.to_be_bytes());
             hash.update(alarm.alarm.to_be_bytes());
         }
+
+        // Members that disagree about a pending jump would diverge. Without jumps, this is empty.
+        hash.update(jumps.encode_to_vec());
         (first_half(hash) >> 64) as u64
     }
 }
@@ -135,7 +145,7 @@ mod tests {
             id.push(&record, value.as_bytes());
         }
         let members = Members::bootstrap(&[("m".into(), vec!["http://m:2380".into()])], token);
-        id.finish(&members, Restored { revision: 6, compact_revision }, decoded)
+        id.finish(&members, Restored { revision: 6, compact_revision }, &Jumps::default(), decoded)
     }
 
     #[test]

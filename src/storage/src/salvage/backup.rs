@@ -574,6 +574,11 @@ fn push_buckets(writer: &mut Writer, state: &StateMachine, kept: &[EncodedRecord
         let (key, length) = record_key(*revision, *tombstone);
         writer.push(&key[..length], Payload::Parts(&[head, value, tail]));
     }
+    let last = kept.last().map_or(0, |record| record.revision.main);
+    let store = &state.store;
+    if let Some(key) = buckets::revision_marker(store.revision(), last, store.compact_revision()) {
+        writer.push(&key, Payload::Parts(&[]));
+    }
     writer.end();
     writer.finish()
 }

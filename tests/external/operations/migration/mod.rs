@@ -65,7 +65,8 @@ async fn migrate_one_member(etcd: &Path, etcdctl: &Path, dir: &Path) -> Result<(
         let channel = connect(&cluster).await?;
 
         let now = state::read_summary(&channel).await?;
-        ensure!(now == before, "step {step}, {name}:\nbefore {before:?}\nnow    {now:?}");
+        let is_same = now.continues(&before, /* has_jumped */ server == detcd);
+        ensure!(is_same, "step {step}, {name}:\nbefore {before:?}\nnow    {now:?}");
         println!("step {step}, {name}: {now:?}");
 
         // The restored store must accept writes.
@@ -77,7 +78,35 @@ async fn migrate_one_member(etcd: &Path, etcdctl: &Path, dir: &Path) -> Result<(
         state::save(&channel, &backup).await?;
     }
 
-    check_separate_wal_dir(etcdctl, &backup, &before).await
+    check_separate_wal_dir(etcdctl, &backup, &before).await?;
+    check_import_without_jump(etcdctl, &backup, &before).await?;
+    check_rollback_before_any_write(etcd, etcdctl, &backup).await
+}
+
+async fn check_import_without_jump(etcdctl: &Path, backup: &Path, before: &Summary) -> Result<()> {
+    let mut cluster = Cluster::prepare(settings::this_build(), 1, &QUOTA)?;
+    restore(etcdctl, &cluster, backup, &[])?;
+    cluster.spawn_with(0, &["--revision-jump=false"])?;
+    cluster.wait_ready(0, READY_TIMEOUT)?;
+
+    let now = state::read_summary(&connect(&cluster).await?).await?;
+    ensure!(now == *before, "without a jump:\nbefore {before:?}\nnow    {now:?}");
+    Ok(())
+}
+
+/// etcd must continue after a jump that no record shows, because clients have seen its revision.
+async fn check_rollback_before_any_write(etcd: &Path, etcdctl: &Path, backup: &Path) -> Result<()> {
+    let detcdutl = Path::new(harness::binary("detcdutl"));
+    let cluster = start_from_backup(settings::this_build(), detcdutl, backup)?;
+    let channel = connect(&cluster).await?;
+    let jumped = backup.with_file_name("jumped.db");
+    state::save(&channel, &jumped).await?;
+    let expected = state::put(&channel, "first", "write", NO_LEASE).await?;
+
+    let cluster = start_from_backup(etcd, etcdctl, &jumped)?;
+    let found = state::put(&connect(&cluster).await?, "first", "write", NO_LEASE).await?;
+    ensure!(found == expected, "etcd continued at revision {found} instead of {expected}");
+    Ok(())
 }
 
 /// Restores a backup with the server's own tool, and starts the server on the new directory.
@@ -137,7 +166,8 @@ async fn check_separate_wal_dir(etcdctl: &Path, backup: &Path, before: &Summary)
         cluster.wait_ready(0, READY_TIMEOUT)?;
 
         let now = state::read_summary(&connect(&cluster).await?).await?;
-        ensure!(now == *before, "log elsewhere:\nbefore {before:?}\nnow    {now:?}");
+        let is_same = now.continues(before, /* has_jumped */ true);
+        ensure!(is_same, "log elsewhere:\nbefore {before:?}\nnow    {now:?}");
         cluster.kill(0)?;
     }
 

@@ -20,7 +20,7 @@ const SECOND_LEASE: i64 = 72;
 const EMPTY_LEASE: i64 = 1 << 62;
 
 /// The properties that a migration must preserve.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct Summary {
     hash: u32,
     revision: i64,
@@ -31,7 +31,19 @@ pub(super) struct Summary {
     compacted_error: Option<String>,
 }
 
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+impl Summary {
+    /// Whether this is the state `before`, at a later revision only if it `has_jumped`.
+    pub(super) fn continues(&self, before: &Summary, has_jumped: bool) -> bool {
+        let is_revision_right = if has_jumped {
+            self.revision > before.revision
+        } else {
+            self.revision == before.revision
+        };
+        is_revision_right && *self == Summary { revision: self.revision, ..before.clone() }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Lease {
     granted_ttl: i64,
     key_count: usize,

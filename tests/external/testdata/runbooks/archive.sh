@@ -33,4 +33,4 @@ for n in 1 2 3; do on $n expect_keys 15; done
 
 detcdctl archive run $ARCHIVE --allow-new-cluster &
 ARCHIVER=$!
-await_listed 'base at revision 1000000018,'
+await_listed 'base at revision [0-9]\{10,\},'

@@ -3,6 +3,14 @@ crash_with_m3_lagging
 rm -r m1/var m2/var
 
 on 3 follow 'disaster: Force a new cluster'
+expect_reload() {
+  # The last lost put had revision 31. Without the jump, this watch would wait silently.
+  (timeout 20 detcdctl --endpoints $CLIENT_URL watch --prefix key/ --rev 32 2>&1 || true) \
+    | expect 'required revision has been compacted'
+}
+on 3 expect_reload
+
+# The same holds for a restore.
 on 3 detcdctl snapshot save forced.db
 on 3 systemctl stop detcd
 
@@ -10,6 +18,4 @@ BACKUP=forced.db
 for n in 1 2 3; do on $n follow 'disaster: Restore a backup'; done
 for n in 1 2 3; do on $n follow 'disaster: Start the restored members'; done
 for n in 1 2 3; do on $n expect_keys 5; done
-
-# The last lost put had revision 31. Without the bump, this watch would wait silently.
-(timeout 20 detcdctl watch --prefix key/ --rev 32 2>&1 || true) | expect 'required revision has been compacted'
+on 1 expect_reload

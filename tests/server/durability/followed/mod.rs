@@ -116,7 +116,11 @@ fn finished_migration_keeps_its_history_leases_and_users() {
         let url = &member.client_url;
         let token = log_in(url, "root", "secret");
         for line in recorded.lines() {
-            let call: Value = serde_json::from_str(line).unwrap();
+            let mut call: Value = serde_json::from_str(line).unwrap();
+            // The restored cluster has jumped past the revision at which the hash was recorded.
+            if call["rpc"] == "maintenance/hashkv" {
+                call["request"]["revision"] = call["response"]["hash_revision"].clone();
+            }
             let response = post(url, &token, call["rpc"].as_str().unwrap(), &call["request"]);
             for (field, expected) in call["response"].as_object().unwrap() {
                 assert_eq!(&response[field], expected, "{field} in {line}: got {response}");
@@ -129,7 +133,8 @@ fn finished_migration_keeps_its_history_leases_and_users() {
     log_in(url, "alice", "alice-secret");
     log_in(url, "bob", "bob-secret");
     let put = post(url, &log_in(url, "root", "secret"), "kv/put", &json!({"key": "AQ=="}));
-    assert_eq!(put["header"]["revision"], "14", "{put}");
+    let revision: i64 = put["header"]["revision"].as_str().unwrap().parse().unwrap();
+    assert!(revision > 1_000_000, "{put}");
 }
 
 #[test]

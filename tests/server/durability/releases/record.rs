@@ -184,7 +184,7 @@ fn record_member(release: &Release, features: Features, out: &Path) {
     pack(&dir, &out.join("stopped.tar.gz"));
 
     let restored = dir.with_file_name("restored");
-    release.restore(&snapshot, &restored);
+    release.restore(&snapshot, &restored, &[]);
     pack(&restored, &out.join("restored.tar.gz"));
 }
 

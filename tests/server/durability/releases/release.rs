@@ -71,18 +71,20 @@ impl Release {
             .args(["archive", "restore"])
             .args([&archive, &snapshot])
             .run_ok();
-        self.restore(&snapshot, dir);
+        // The recorded contents include the revision.
+        self.restore(&snapshot, dir, &["--bump-revision=0"]);
 
         start(&mut cluster);
         contents(&cluster.members[0].client_url, features)
     }
 
     /// Restores a snapshot into the data directory of a single-member cluster.
-    pub(super) fn restore(&self, snapshot: &Path, dir: &Path) {
+    pub(super) fn restore(&self, snapshot: &Path, dir: &Path, flags: &[&str]) {
         Command::new(&self.detcdutl)
             .args(["snapshot", "restore", "--name=m0", CLUSTER_TOKEN])
             .arg("--initial-cluster=m0=http://127.0.0.1:1")
             .arg("--initial-advertise-peer-urls=http://127.0.0.1:1")
+            .args(flags)
             .arg(snapshot)
             .arg("--data-dir")
             .arg(dir)
@@ -132,6 +134,9 @@ fn contents(url: &str, features: Features) -> Value {
         "leases": leases,
         "auth": post(url, token, "auth/status", json!({})),
     });
+    // The revision of a jump, unlike that of any workload, is long and depends on the clock.
+    let history = contents["history"].as_object_mut().unwrap();
+    history.retain(|name, value| name != "hash_revision" || value.to_string().len() < 10);
     if features.has_auth {
         contents["users"] = post(url, token, "auth/user/list", json!({}));
         contents["role"] = post(url, token, "auth/role/get", json!({"role": "reader"}));

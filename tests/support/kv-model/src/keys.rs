@@ -57,9 +57,22 @@ pub struct Keys {
     pub versions: BTreeMap<Bytes, Vec<KeyValue>>,
     /// All changes in order, with their previous values.
     pub events: Vec<Event>,
+    /// For each revision jump, the last revision before it and the first one after it.
+    pub jumps: Vec<(i64, i64)>,
 }
 
 impl Keys {
+    /// The revision at which the jump that skipped `revision` ends, if one did.
+    pub fn end_of_jump_over(&self, revision: i64) -> Option<i64> {
+        self.jumps.iter().find(|(from, to)| *from < revision && revision < *to).map(|(_, to)| *to)
+    }
+
+    /// The error of a read at `revision`, if that is in the future, compacted or skipped.
+    pub fn read_rejection(&self, revisions: Revisions, revision: i64) -> Option<Error> {
+        let skipped = self.end_of_jump_over(revision).map(|_| Error::Compacted);
+        revisions.rejection(revision).or(skipped)
+    }
+
     /// The keys of a range at a revision.
     pub fn live(&self, start: &Bytes, end: &[u8], revision: i64) -> Vec<KeyValue> {
         self.versions
@@ -174,7 +187,7 @@ impl Keys {
                 if range.revision < 0 && range.revision < revisions.compacted {
                     return vec![Error::Compacted];
                 }
-                revisions.rejection(range.revision).into_iter().collect()
+                self.read_rejection(revisions, range.revision).into_iter().collect()
             }
             request_op::Request::RequestPut(put) => {
                 let needs_key = put.ignore_value || put.ignore_lease;
@@ -289,9 +302,10 @@ impl Keys {
         written.map(|kv| kv.key.len() + kv.value.len() + RECORD_BYTES).sum()
     }
 
-    /// The revision of the newest change.
+    /// The revision of the newest change or jump.
     pub fn revision(&self) -> i64 {
-        self.events.last().map_or(1, revision_of)
+        let jumped_to = self.jumps.last().map_or(1, |(_, to)| *to);
+        self.events.last().map_or(1, revision_of).max(jumped_to)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::auth::users::ROOT;
-use crate::mvcc::{Restore, Restored, Revision};
+use crate::mvcc::{Jumps, Restore, Restored, Revision};
 use bytes::Bytes;
 use detcd_proto::authpb::Permission;
 use detcd_proto::authpb::permission::Type;
@@ -380,4 +380,72 @@ fn adding_a_user_or_role_does_not_visit_watchers() {
         let outcome = log.apply(1, op);
         assert!(outcome.result.is_ok() && outcome.auth.is_none());
     }
+}
+
+impl Log {
+    /// A state that was restored from a backup with one leased key.
+    fn restored() -> Log {
+        let mut log = Log::new();
+        log.grant(7);
+        log.put("leased", 7);
+        log.machine.store.set_jumps(Jumps { is_pending: true, completed: Vec::new() });
+        log.machine.hash_cluster();
+        log.restarted()
+    }
+
+    /// Proposes a jump, and returns the revision afterwards.
+    fn jump(&mut self, jump_revision: i64, is_forced: bool) -> i64 {
+        let jump = raftpb::ClusterVersion { jump_revision, is_forced, ..Default::default() };
+        self.apply(1, Op::ClusterVersion(jump)).result.unwrap();
+        self.machine.store.revision()
+    }
+
+    /// Changes member 5's NOSPACE alarm, and returns whether it is raised afterwards.
+    fn change_alarm(&mut self, identity: &Identity, action: AlarmAction) -> bool {
+        let alarm = AlarmType::Nospace.into();
+        let op = Op::Alarm(api::AlarmRequest { action: action.into(), member_id: 5, alarm });
+        let index = self.machine.applied().index + 1;
+        let data = request::encode(index, identity, op);
+        self.machine
+            .apply(&Entry { index, term: 1, kind: EntryKind::Normal, data }, Duration::ZERO);
+        self.machine.alarms.is_raised(AlarmType::Nospace)
+    }
+}
+
+#[test]
+fn jump_applies_once_after_a_restore_and_whenever_it_is_forced() {
+    assert_eq!(Log::new().jump(100, /* is_forced */ false), 1);
+
+    let mut log = Log::restored();
+    assert_eq!(log.jump(100, /* is_forced */ false), 100);
+    assert_eq!(log.jump(200, /* is_forced */ false), 100);
+    assert_eq!(log.jump(300, /* is_forced */ true), 300);
+    assert!(log.restarted().machine.store.jumps().skips(299));
+}
+
+#[test]
+fn leases_do_not_expire_before_a_pending_jump() {
+    let mut log = Log::restored();
+    assert!(log.apply(1, expiry(1, 7, 1)).revisions.is_empty());
+
+    log.jump(100, /* is_forced */ false);
+    assert_eq!(log.apply(1, expiry(1, 7, 1)).revisions[0].revision, 101);
+}
+
+#[test]
+fn member_cannot_disarm_a_client_s_alarm_once_the_feature_version_is_raised() {
+    use AlarmAction::{Activate, Deactivate};
+    let mut log = Log::new();
+    log.raise_feature_version(operations::HELD_ALARMS - 1);
+    log.change_alarm(&Identity::Anonymous, Activate);
+    log.raise_feature_version(operations::HELD_ALARMS);
+    assert!(!log.change_alarm(&Identity::Server, Deactivate));
+
+    log.change_alarm(&Identity::Anonymous, Activate);
+    let mut log = log.restarted();
+    assert!(log.change_alarm(&Identity::Server, Deactivate));
+    assert!(!log.change_alarm(&Identity::Anonymous, Deactivate));
+
+    log.change_alarm(&Identity::Server, Activate);
+    assert!(!log.change_alarm(&Identity::Server, Deactivate));
 }

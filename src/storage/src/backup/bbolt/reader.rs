@@ -101,6 +101,22 @@ impl Database {
         items.boxed()
     }
 
+    /// Returns a bucket's last item, reading only the pages on the path to it.
+    pub(crate) async fn last_item(&self, bucket: &Bucket) -> Result<Option<Item>, BboltError> {
+        let mut page = match &bucket.inline {
+            Some(inline) => Page::parse(0, inline.clone())?,
+            None => self.page(bucket.root).await?,
+        };
+        for _ in 0..DEPTH_MAX {
+            let Some(last) = page.count.checked_sub(1) else { return Ok(None) };
+            if page.is_leaf {
+                return page.leaf_item(last).map(|element| Some((element.key, element.value)));
+            }
+            page = self.page(page.child(last)?).await?;
+        }
+        Err(BboltError::corrupt(page.id, "tree contains a cycle"))
+    }
+
     fn elements(&self, bucket: &Bucket) -> Elements<'_> {
         let start = match &bucket.inline {
             Some(inline) => Start::Inline(inline.clone()),
