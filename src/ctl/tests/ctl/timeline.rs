@@ -115,8 +115,8 @@ fn partition_timeline_needs_no_quorum_or_auth_and_leaks_no_data() {
 
     let file = cluster.members[0].dir.with_extension("jsonl");
     let texts = ["STILL OPEN: the network is partitioned", "over: m2 is down"];
-    let fetched =
-        wait_for_output(&url, &format!("timeline --save {}", file.display()), &texts).stdout;
+    wait_for_output(&url, "timeline", &texts);
+    let fetched = stdout_of(&url, &format!("timeline --save {}", file.display()), "");
     let read = Command::new(env!("CARGO_BIN_EXE_detcdutl")).arg("timeline").arg(&file).run_ok();
     assert!(fetched.starts_with(&read), "{fetched}\n{read}");
 

@@ -15,23 +15,11 @@ pub use lines::{Incarnation, Recording, TimedLine, WallMicros};
 pub use observations::{Observations, Unreached};
 pub use skipped::{SkipReason, Skipped, UnreadLines};
 
-use detcd_env::flight::line::{Line, LineKind};
-use detcd_env::{Disk, OutputKind, text};
+use detcd_env::{Disk, text};
 use std::path::{Path, PathBuf};
 
 /// The maximum total size of the files for [`read`]. By default, a member keeps 16 MiB.
 pub const SIZE_BYTES_MAX: u64 = 256 << 20;
-
-/// A file with the output of [`Observations::to_text`].
-pub const SAVED_FILE: OutputKind = OutputKind { name: "a saved recording", recognizes: is_saved };
-
-/// A member's own files have the same format, so they are told apart by their directory.
-fn is_saved(path: &Path, head: &[u8]) -> bool {
-    let first = head.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    let first = str::from_utf8(first).ok().and_then(Line::from_text);
-    first.is_some_and(|line| matches!(line.kind, LineKind::Segment(_)))
-        && !path.parent().is_some_and(|dir| dir.ends_with("flight"))
-}
 
 /// Reads the recordings at `paths`.
 ///

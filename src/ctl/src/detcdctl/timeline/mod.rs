@@ -18,12 +18,16 @@ use detcd_env::OutputKind;
 use detcd_env::escape::printable;
 use detcd_timeline::diagnosis::diagnose;
 use detcd_timeline::fetch::{Depth, FetchError, Fetched, Network};
-use detcd_timeline::recording::{SAVED_FILE, WallMicros};
+use detcd_timeline::recording::WallMicros;
 use detcd_timeline::{PAGE_FILE, build_timeline, merge, page, render_text};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const DEFAULT_WINDOW: Duration = Duration::from_hours(1);
+
+/// Replaces nothing, because members overwrite their recordings: an earlier file may be the only
+/// record of another outage.
+const SAVED_FILE: OutputKind = OutputKind { name: "empty", recognizes: |_, _| false };
 
 /// Show leader changes and faults as text, HTML or a live dashboard.
 #[derive(Args)]
@@ -43,8 +47,8 @@ pub(crate) struct Timeline {
     /// Also write the timeline as a self-contained HTML page.
     #[arg(long, value_name = "FILE")]
     page: Option<PathBuf>,
-    /// Also save the recordings to a single file, for a bug report or a replay. With "-", print
-    /// them instead of the timeline.
+    /// Also save the recordings to a new file, for a bug report or a replay. With "-", print them
+    /// instead of the timeline.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
     /// Serve a live dashboard on 127.0.0.1, optionally on the given port.

@@ -100,16 +100,18 @@ fn fetched_timeline_replaces_only_its_own_output() {
     let saved = dir.0.join("saved.jsonl");
     assert_fails(&timeline(&[("page", &page), ("save", &page)]), "the same file");
     assert!(!page.exists());
-    for _ in 0..2 {
-        let output = timeline(&[("page", &page), ("save", &saved)]);
-        assert!(output.status.success(), "{output}");
-    }
+    timeline(&[("page", &page), ("save", &saved)]).into_result().unwrap();
+    timeline(&[("page", &page)]).into_result().unwrap();
+
+    let earlier_outage = fs::read(&saved).unwrap();
+    assert_fails(&timeline(&[("save", &saved)]), "exists and is not empty");
+    assert!(fs::read(&saved).unwrap() == earlier_outage);
 
     assert_fails(&timeline(&[("page", &saved)]), "not a timeline page");
-    assert_fails(&timeline(&[("save", &page)]), "not a saved recording");
+    assert_fails(&timeline(&[("save", &page)]), "exists and is not empty");
     let mut live = fs::read_dir(cluster.members[0].dir.join("flight")).unwrap();
     let live = live.next().unwrap().unwrap().path();
-    assert_fails(&timeline(&[("save", &live)]), "not a saved recording");
+    assert_fails(&timeline(&[("save", &live)]), "exists and is not empty");
 }
 
 #[test]
