@@ -2,11 +2,17 @@
 //! after positional arguments, the last occurrence of a flag wins, and booleans are written
 //! `--flag`, `--flag=true` or `--flag=false`.
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use detcd_config::go_syntax::{parse_bool, parse_int, parse_uint};
 use std::any::TypeId;
 use std::ffi::{OsStr, OsString};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+/// The ID of the hidden argument that [`ignore_stray_words`] adds.
+const STRAY_WORDS: &str = "stray_words";
 
 /// A command-line parse error. The messages match etcdctl's.
 #[derive(Debug, thiserror::Error)]
@@ -19,6 +25,12 @@ pub(crate) enum UsageError {
     UnknownFlag(String),
     #[error("unknown shorthand flag: '{letter}' in {flag}")]
     UnknownShorthand { letter: char, flag: String },
+    #[error("unexpected argument {0:?}; select members with --endpoints=A,B")]
+    StrayEndpoint(String),
+    #[error("unexpected argument {0:?}; a flag starts with two ASCII hyphens")]
+    StrayDash(String),
+    #[error("unexpected argument {word:?}; write {flag}=false")]
+    StrayFalse { flag: String, word: String },
     /// Any other error, with clap's message.
     #[error("{0}")]
     Other(String),
@@ -42,8 +54,8 @@ pub(crate) fn parse(command: Command) -> Result<Option<ArgMatches>, UsageError> 
     let parent = last_subcommand(&command, &words[1..]);
     let names: Vec<String> = parent.get_subcommands().map(|it| it.get_name().into()).collect();
 
-    let error = match command.try_get_matches_from(words) {
-        Ok(matches) => return Ok(Some(matches)),
+    let error = match command.try_get_matches_from(&words) {
+        Ok(matches) => return check_stray_words(&matches, &words).map(|()| Some(matches)),
         Err(error) => error,
     };
     match error.kind() {
@@ -55,6 +67,73 @@ pub(crate) fn parse(command: Command) -> Result<Option<ArgMatches>, UsageError> 
         }
         _ => Err(usage_error(&error, name, &names)),
     }
+}
+
+/// Makes the subcommand at `path`, which has no operands, ignore extra words as it does in etcd's
+/// tools. [`parse`] still rejects those that were probably meant to change the command's effect.
+pub(crate) fn ignore_stray_words(command: Command, path: &str) -> Command {
+    if path.is_empty() {
+        let words = Arg::new(STRAY_WORDS).action(ArgAction::Append).hide(true);
+        return command.arg(words.value_parser(value_parser!(OsString)));
+    }
+
+    // `mut_subcommand` would move the subcommand to the end of the help page.
+    let (name, rest) = path.split_once(' ').unwrap_or((path, ""));
+    command.mut_subcommands(|inner| {
+        if inner.get_name() == name { ignore_stray_words(inner, rest) } else { inner }
+    })
+}
+
+fn check_stray_words(matches: &ArgMatches, words: &[OsString]) -> Result<(), UsageError> {
+    if let Some((_, inner)) = matches.subcommand() {
+        return check_stray_words(inner, words);
+    }
+
+    let Ok(Some(strays)) = matches.try_get_many::<OsString>(STRAY_WORDS) else { return Ok(()) };
+    for stray in strays {
+        let word = stray.to_string_lossy().into_owned();
+        if looks_like_endpoint(&word) {
+            return Err(UsageError::StrayEndpoint(word));
+        }
+        // Word processors and blogs turn `--` into an en or em dash.
+        if word.starts_with(['\u{2013}', '\u{2014}']) {
+            return Err(UsageError::StrayDash(word));
+        }
+
+        let mut previous = words.windows(2).filter(|pair| pair[1] == *stray).map(|pair| &pair[0]);
+        let switch = previous.find_map(|word| {
+            word.to_str().filter(|word| word.starts_with("--") && !word.contains('='))
+        });
+        if let Some(flag) = switch
+            && means_false(&word)
+        {
+            return Err(UsageError::StrayFalse { flag: flag.to_string(), word });
+        }
+    }
+    Ok(())
+}
+
+/// Whether `word` has a port or a scheme, or is an IP address or a domain name.
+fn looks_like_endpoint(word: &str) -> bool {
+    let is_domain =
+        word.rsplit_once('.').is_some_and(|(_, last)| last.starts_with(char::is_alphabetic));
+    word.contains([':', ',']) || word == "localhost" || is_domain || word.parse::<IpAddr>().is_ok()
+}
+
+/// Whether a person would read `text` as false. Go accepts only some of these spellings.
+pub(crate) fn means_false(text: &str) -> bool {
+    ["0", "f", "false", "n", "no", "off"].iter().any(|word| text.eq_ignore_ascii_case(word))
+}
+
+/// A parser for the path of an output that can't be streamed. Other tools take `-` for stdout, so
+/// `COMMAND - > FILE` would succeed and leave the file empty.
+pub(crate) fn output_path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| {
+        if path == Path::new("-") {
+            return Err("this cannot be written to standard output; specify a path");
+        }
+        Ok(path)
+    })
 }
 
 /// The invoked program and subcommand, such as `detcdctl member add`.
@@ -119,6 +198,10 @@ fn move_subcommands_first(root: &Command, mut words: Vec<OsString>) -> Vec<OsStr
 
         let Some(at) = first_word(&words, &switches) else { break };
         let name = words.remove(at);
+        // An empty variable in quotes, as in `etcdctl "$FLAGS" member list`.
+        if name.is_empty() {
+            continue;
+        }
         let found = subcommand(command, &name);
         names.push(name);
         let Some(found) = found else { break };

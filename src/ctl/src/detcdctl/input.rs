@@ -94,27 +94,36 @@ impl<R: BufRead> Lines<R> {
         Ok(line)
     }
 
-    /// Reads the remaining lines, and returns the number of the first that is neither blank nor
-    /// equal to `tolerated`.
-    pub(crate) fn leftover(mut self, tolerated: &[u8]) -> io::Result<Option<usize>> {
-        loop {
+    /// Reads up to `lines_max` more lines, and returns the number of the first that is neither
+    /// blank nor harmless.
+    pub(crate) fn leftover(
+        mut self,
+        lines_max: usize,
+        is_harmless: impl Fn(&[u8]) -> bool,
+    ) -> io::Result<Option<usize>> {
+        for _ in 0..lines_max {
             let line = self.read()?;
             if line.is_empty() {
-                return Ok(None);
+                break;
             }
-            if !trim(&line).is_empty() && trim(&line) != tolerated {
+            if !trim(&line).is_empty() && !is_harmless(trim(&line)) {
                 return Ok(Some(self.number));
             }
         }
+        Ok(None)
     }
 
     /// Like [`Lines::leftover`], for a writer that may be waiting for the command's response
     /// instead of closing the pipe, such as a person behind `docker exec -i`.
-    pub(crate) async fn leftover_unless_idle(self, tolerated: Vec<u8>) -> io::Result<Option<usize>>
+    pub(crate) async fn leftover_unless_idle(
+        self,
+        lines_max: usize,
+        is_harmless: impl Fn(&[u8]) -> bool + Send + 'static,
+    ) -> io::Result<Option<usize>>
     where
         R: Send + 'static,
     {
-        let reading = read_in_pool(move || self.leftover(&tolerated));
+        let reading = read_in_pool(move || self.leftover(lines_max, is_harmless));
         timeout(IDLE_TIMEOUT, reading).await.unwrap_or(Ok(None))
     }
 }

@@ -85,6 +85,20 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Other", &["completion", "options", "version"]),
 ];
 
+/// The commands without operands that accept extra words in etcdctl. Its others reject them.
+const IGNORE_STRAY_WORDS: [&str; 10] = [
+    "check datascale",
+    "check perf",
+    "defrag",
+    "downgrade cancel",
+    "endpoint hashkv",
+    "endpoint health",
+    "endpoint status",
+    "lease list",
+    "member list",
+    "version",
+];
+
 /// Builds the top-level help template.
 fn overview(command: &Command) -> String {
     let mut text = "{about}\n\n{usage-heading} {usage}\n".to_string();
@@ -169,6 +183,7 @@ enum Cli {
 fn command() -> Command {
     let options = options::args().into_iter().map(|arg| arg.hide(true));
     let command = command_line::go_style(Cli::command()).args(options);
+    let command = IGNORE_STRAY_WORDS.into_iter().fold(command, command_line::ignore_stray_words);
     // Under the name etcdctl there is no `--version`: scripts would mistake our version for etcd's.
     let command = if own_name() == NAME { command.version(env!("DETCD_VERSION")) } else { command };
     let overview = overview(&command);

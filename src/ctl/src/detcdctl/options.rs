@@ -1,7 +1,7 @@
 //! Global options, such as the endpoints, credentials and output format. Options missing from the
 //! command line are read from environment variables such as `ETCDCTL_ENDPOINTS`.
 
-use crate::command_line::go_style;
+use crate::command_line::{go_style, means_false};
 use crate::detcdctl::failure::cause::BadArgument;
 use crate::detcdctl::failure::{BAD_FEATURE, Failure, Result, with_timeout};
 use crate::detcdctl::list_flag;
@@ -19,6 +19,7 @@ use detcd_config::go_syntax::{parse_bool, parse_int};
 use detcd_env::escape::printable;
 use std::env;
 use std::error::Error;
+use std::ffi::OsString;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -274,7 +275,7 @@ fn parse(matches: &ArgMatches) -> Result<Flags> {
 /// `ETCDCTL_DIAL_TIMEOUT=3` means no timeout at all.
 fn check_variable(command: &Command, id: &str, long: &str) -> Result<()> {
     let name = variable(id);
-    let Some(value) = env::var_os(&name).filter(|value| !value.is_empty()) else { return Ok(()) };
+    let Some(value) = variable_value(id) else { return Ok(()) };
     let text =
         value.to_str().ok_or_else(|| Failure::usage(format!("{name} is not valid UTF-8")))?;
 
@@ -305,8 +306,8 @@ fn is_given(matches: &ArgMatches, id: &str) -> bool {
 /// A flag's raw values from the command line, its environment variable or its default, in that
 /// order of precedence.
 fn raw_values(matches: &ArgMatches, id: &str) -> Vec<String> {
-    match env::var(variable(id)) {
-        Ok(value) if !value.is_empty() && !is_given(matches, id) => vec![value],
+    match variable_value(id).map(OsString::into_string) {
+        Some(Ok(value)) if !is_given(matches, id) => vec![value],
         _ => matches.get_many(id).unwrap_or_default().cloned().collect(),
     }
 }
@@ -332,6 +333,19 @@ pub(crate) fn split_user(user: String, password: String, prompt: &str) -> Result
 
 fn variable(id: &str) -> String {
     format!("ETCDCTL_{}", id.to_uppercase())
+}
+
+/// The value of an option's environment variable, unless it is unset or empty.
+///
+/// etcdctl reads every malformed boolean as false. So does this function if the value means false,
+/// as `no` does, or if only debugging output depends on it.
+fn variable_value(id: &str) -> Option<OsString> {
+    let value = env::var_os(variable(id)).filter(|value| !value.is_empty())?;
+    let text = value.to_string_lossy();
+
+    let is_switch = args().iter().any(|arg| arg.get_id() == id && arg.is_require_equals_set());
+    let is_false = means_false(&text) || (id == "debug" && parse_bool(&text).is_none());
+    Some(if is_switch && is_false { "false".into() } else { value })
 }
 
 /// Warns about `ETCDCTL_` variables that match no option, because a misspelled one has no effect.

@@ -8,6 +8,8 @@ use std::io::{self, BufReader, ErrorKind, IsTerminal};
 
 /// The size limit of the input. bcrypt accepts passwords of up to 72 bytes.
 const INPUT_BYTES_MAX: u64 = 64 << 10;
+/// How many lines after a new password are checked. The output of `yes PASSWORD` never ends.
+const EXTRA_LINES_MAX: usize = 100;
 
 /// Asks for the password of a login. As in etcdctl, redirected input is trimmed.
 pub(crate) fn ask_password(prompt: &str) -> io::Result<String> {
@@ -29,9 +31,7 @@ pub(crate) async fn ask_new_password(user: &str) -> Result<String> {
         return Err(Failure::usage("given passwords are different"));
     }
 
-    if !io::stdin().is_terminal()
-        && stdin_lines()?.leftover_unless_idle(password.clone().into()).await?.is_some()
-    {
+    if has_other_input(stdin_lines()?, password.clone()).await? {
         return Err(Failure::usage("stdin has more lines than the password and its confirmation"));
     }
     Ok(password)
@@ -51,12 +51,19 @@ pub(crate) async fn read_new_password() -> Result<String> {
     check_new_password(&password)?;
 
     // Scripts that were written for the prompts send the password twice.
-    if !io::stdin().is_terminal()
-        && lines.leftover_unless_idle(password.clone().into()).await?.is_some()
-    {
+    if has_other_input(lines, password.clone()).await? {
         return Err(Failure::usage("stdin has more than one line, but must be only the password"));
     }
     Ok(password)
+}
+
+/// Whether a redirected stdin continues with anything but repetitions of `password`.
+async fn has_other_input(lines: Lines<BufReader<Stdin>>, password: String) -> io::Result<bool> {
+    if io::stdin().is_terminal() {
+        return Ok(false);
+    }
+    let is_repetition = move |line: &[u8]| line == password.as_bytes();
+    Ok(lines.leftover_unless_idle(EXTRA_LINES_MAX, is_repetition).await?.is_some())
 }
 
 /// Rejects a password that suggests an unset variable, or a file in an unknown encoding.

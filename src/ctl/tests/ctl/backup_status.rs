@@ -22,7 +22,7 @@ fn status_counts_only_live_keys() {
         ("del a", 1),
         ("put a 3", 2),
         ("compaction 5", 2),
-        ("del a c", 0),
+        ("del a c --range", 0),
     ] {
         stdout_of(&endpoint, line, "");
         stdout_of(&endpoint, &format!("snapshot save {backup}"), "");

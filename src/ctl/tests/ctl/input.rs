@@ -1,12 +1,12 @@
 //! Tests that a command uses all of its input, or fails without changing anything.
 
 use crate::{run, split_args, start, stdout_of};
-use harness::{Output, Run, detcdctl, wait_or_kill};
+use harness::{Output, Run, detcdctl, detcdutl, wait_or_kill};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 fn spawn(url: &str, line: &str, input: &[u8]) -> Child {
@@ -44,6 +44,9 @@ fn truncated_transaction_is_rejected() {
 
     for input in ["compares:\nsuccess:\ndel --prefix /app/", "compares:", "success:\n  "] {
         assert_rejected(url, "txn", input, "does not end with a newline");
+    }
+    for input in ["compares:\nsuccess:\ndel /app/a\n", "failure:\nget k\nsuccess:\ndel /app/a\n"] {
+        assert_rejected(url, "txn", input, "its last heading must be `failure:`");
     }
     assert_rejected(url, "txn", "\rdel /app/a\r\r\r", "End each line with LF or CRLF");
     assert_eq!(stdout_of(url, "get /app/a", ""), "/app/a\n1\n");
@@ -90,7 +93,7 @@ fn extra_words_are_rejected() {
 }
 
 #[test]
-fn command_without_arguments_rejects_them() {
+fn command_without_operands_rejects_only_words_that_suggest_another_meaning() {
     let cluster = start(1, &[]);
     let url = &cluster.endpoints()[0];
 
@@ -101,9 +104,89 @@ fn command_without_arguments_rejects_them() {
         "defrag",
         "member list",
         "lease list",
-        "downgrade cancel",
+        "version",
     ] {
-        assert_rejected(url, &format!("{command} 127.0.0.1:1"), "", "unexpected argument");
+        stdout_of(url, &format!("{command} 1234 \"\" --hex true table"), "");
+        assert_rejected(url, &format!("{command} {url}"), "", "unexpected argument");
+    }
+    stdout_of(url, "\"\" member \"\" list", "");
+    detcdutl().args(["version", ""]).run_ok();
+
+    for word in ["127.0.0.1", "localhost", "m1.test", "\u{2013}cluster", "--cluster no"] {
+        assert_rejected(url, &format!("defrag {word}"), "", "unexpected argument");
+    }
+    assert_rejected(url, "endpoint health --cluster false", "", "write --cluster=false");
+    assert_rejected(url, &format!("downgrade cancel {url}"), "", "unexpected argument");
+    assert_rejected(url, "put k v \"\"", "", "unexpected argument");
+}
+
+#[test]
+fn del_rejects_two_unrelated_arguments() {
+    let cluster = start(1, &[]);
+    let url = &cluster.endpoints()[0];
+    for key in ["/app/x", "foo1", "foo2", "foo3", "test", "\u{43b}"] {
+        stdout_of(url, &format!("put {key} v"), "");
+    }
+
+    for (line, reason) in [
+        ("del /app/my key", "pass --range"),
+        ("del /app/my /other", "pass --range"),
+        ("del \u{43a} \u{43c}", "pass --range"),
+        ("del /app/x --prev-kv true", "--prev-kv=true"),
+        ("del test --prev-kv true", "--prev-kv=true"),
+        ("del /app/x --range false", "--prev-kv=true"),
+    ] {
+        assert_rejected(url, line, "", reason);
+        assert_rejected(url, "txn", &format!("\n{line}\n\n\n"), reason);
+    }
+
+    assert_eq!(stdout_of(url, "del foo1 foo3", ""), "2\n");
+    assert_eq!(stdout_of(url, "del foo3 \"\"", ""), "1\n");
+    assert_eq!(stdout_of(url, "txn", "\ndel / z --range\n\n\n"), "SUCCESS\n\n2\n");
+    assert_eq!(stdout_of(url, "del \u{43a} \u{43c} --range", ""), "1\n");
+}
+
+#[test]
+fn transaction_may_have_comments() {
+    let cluster = start(1, &[]);
+    let url = &cluster.endpoints()[0];
+
+    let input = "# compares:\nversion(\"a\") = \"0\" # new\n\n\
+                 put a 1 # 'unbalanced\nput b #fff\nput c \"x # y\" # quoted\nput d #\n\n\
+                 get a # failure\n\n# end\n";
+    stdout_of(url, "txn", input);
+    assert_eq!(stdout_of(url, "get a z --print-value-only", ""), "1\n#fff\nx # y\n#\n");
+    assert_eq!(stdout_of(url, "txn", input), "FAILURE\n\na\n1\n");
+
+    // These may be values that lack their quotes.
+    assert_rejected(url, "txn", "\nput a bug #5\n\n\n", "unexpected argument");
+    assert_rejected(url, "txn", "\nput a # title\n\n\n", "put command needs");
+}
+
+#[test]
+fn password_may_be_repeated_endlessly() {
+    let cluster = start(1, &["--bcrypt-cost=4"]);
+    let url = &cluster.endpoints()[0];
+
+    for line in ["user add root", "user passwd root --interactive=false"] {
+        let mut yes = Command::new("yes").arg("pw").stdout(Stdio::piped()).spawn().unwrap();
+        detcdctl(url).args(split_args(line)).stdin(yes.stdout.take().unwrap()).run_ok();
+        yes.wait().unwrap();
+    }
+    stdout_of(url, "auth enable", "");
+    stdout_of(url, "user list --user=root:pw", "");
+}
+
+#[test]
+fn boolean_variable_may_be_false_in_other_words() {
+    let cluster = start(1, &[]);
+    let url = &cluster.endpoints()[0];
+    stdout_of(url, "put k v", "");
+
+    for (name, value) in [("ETCDCTL_DEBUG", "no"), ("ETCDCTL_DEBUG", "yes"), ("ETCDCTL_HEX", "Off")]
+    {
+        let output = detcdctl(url).env(name, value).args(["get", "k"]).run();
+        assert_eq!(output.combined(), "k\nv\n", "{name}={value}");
     }
 }
 
@@ -158,7 +241,7 @@ fn text_saved_on_windows_is_decoded_but_values_are_not() {
     let url = &cluster.endpoints()[0];
     stdout_of(url, "user add root:old", "");
 
-    for input in saved_on_windows("success:\nput k \u{e9}\n") {
+    for input in saved_on_windows("success:\nput k \u{e9}\nfailure:\n") {
         assert_accepted(url, "txn", &input);
         assert_eq!(stdout_of(url, "del k --prev-kv", ""), "1\nk\n\u{e9}\n");
 

@@ -2,7 +2,7 @@
 //! invoked as `etcdutl`.
 
 use crate::backups::{self, Defrag, FileOptions, Hashkv, Snapshot};
-use crate::command_line::{self, go_style};
+use crate::command_line::{self, go_style, ignore_stray_words};
 use crate::detcdctl::failure::{Failure, Result};
 use crate::version;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -29,7 +29,7 @@ enum Command {
 }
 
 pub(crate) fn command() -> clap::Command {
-    go_style(Cli::command())
+    ["defrag", "version"].into_iter().fold(go_style(Cli::command()), ignore_stray_words)
 }
 
 /// Runs as `etcdutl`.

@@ -5,6 +5,7 @@ use crate::detcdctl::failure::cause::{BadArgument, Cause};
 use crate::detcdctl::failure::{BAD_FEATURE, Failure, Result, with_timeout};
 use crate::detcdctl::input;
 use crate::detcdctl::options::Options;
+use crate::detcdctl::output::quoting::quote;
 use crate::detcdctl::output::simple::BytesFormatter;
 use crate::detcdctl::output::{Format, Output, print};
 use crate::help::{KEY, RANGE_END, examples, positionals};
@@ -126,7 +127,7 @@ pub(crate) struct Del {
     /// Print the deleted keys and values.
     #[arg(long)]
     prev_kv: bool,
-    /// Delete a range without the two-second safety delay.
+    /// Delete a range without the two-second safety delay, even if its ends share no prefix.
     #[arg(long)]
     range: bool,
 }
@@ -373,7 +374,34 @@ pub(crate) fn delete_request(args: &Del) -> Result<DeleteRangeRequest> {
     }
     exclude(args.prefix && args.from_key, "prefix", "from-key")?;
     let (key, range_end) = range(&args.words, args.prefix, args.from_key)?;
+    if args.words.len() == 2 && !range_end.is_empty() {
+        check_range_is_intended(&key, &range_end, args.range)?;
+    }
     Ok(DeleteRangeRequest { key, range_end, prev_kv: args.prev_kv })
+}
+
+/// Rejects a range whose `end` is probably a stray word, as in `del /app/my key` or
+/// `del /app/x --prev-kv true`. Such a range usually covers most of the keys.
+fn check_range_is_intended(key: &[u8], end: &[u8], has_range_flag: bool) -> Result<()> {
+    let mistake = if end.eq_ignore_ascii_case(b"true") || end.eq_ignore_ascii_case(b"false") {
+        "To set a flag, use an equals sign, as in --prev-kv=true"
+    } else if !has_range_flag && !share_prefix(key, end) {
+        "Quote a key that contains spaces, or pass --range to delete that range"
+    } else {
+        return Ok(());
+    };
+    let text =
+        format!("this would delete all keys from {} to {}. {mistake}", quote(key), quote(end));
+    Err(Failure::usage(text).explained())
+}
+
+/// Whether two keys start with the same character, apart from leading slashes.
+fn share_prefix(one: &[u8], other: &[u8]) -> bool {
+    let shared_bytes = one.iter().zip(other).take_while(|(one, other)| one == other).count();
+    // Most letters of a non-Latin alphabet have the same first byte.
+    let shared_bytes =
+        str::from_utf8(one).map_or(shared_bytes, |text| text.floor_char_boundary(shared_bytes));
+    one[..shared_bytes].iter().any(|byte| *byte != b'/')
 }
 
 pub(crate) async fn del(args: Del, options: &Options) -> Result<()> {

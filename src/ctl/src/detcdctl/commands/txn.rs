@@ -2,8 +2,8 @@
 //!
 //! The input has three sections: comparisons, success operations and failure operations. As in
 //! etcdctl, an empty line ends each section. Alternatively, each section can start with a heading
-//! (`compares:`, `success:`, `failure:`), in which case empty lines are ignored and the input may
-//! end after any section. Input that is cut short or has text left over is rejected.
+//! (`compares:`, `success:`, `failure:`), in which case empty lines are ignored and the input must
+//! end in the failure section. Input that is cut short or has text left over is rejected.
 
 use crate::detcdctl::args::{exactly, lossy, parse_words};
 use crate::detcdctl::commands::keys;
@@ -11,7 +11,7 @@ use crate::detcdctl::failure::cause::BadArgument;
 use crate::detcdctl::failure::{BAD_INPUT, Failure, Result};
 use crate::detcdctl::input::{self, Lines, Stdin, trim};
 use crate::detcdctl::options::Options;
-use crate::detcdctl::output::quoting::{split, split_before, unquote};
+use crate::detcdctl::output::quoting::{before_comment, split, split_before, unquote};
 use crate::detcdctl::output::simple::BytesFormatter;
 use bytes::Bytes;
 use clap::{Args, Parser};
@@ -37,7 +37,8 @@ if all comparisons succeed, and operations to run otherwise. For example:
   END
 
 Comparison targets: version, create, mod, value, lease.
-Operations: get, put and del, with their usual options.";
+Operations: get, put and del, with their usual options.
+Comments start with \"# \".";
 
 /// Run an atomic transaction.
 #[derive(Args)]
@@ -85,9 +86,9 @@ async fn read_stdin(prompts: bool, size_bytes_max: u64) -> Result<TxnRequest> {
     }
 
     let leftover = if prompts {
-        lines.leftover_unless_idle(Vec::new()).await?
+        lines.leftover_unless_idle(usize::MAX, is_comment).await?
     } else {
-        lines.leftover(b"")?
+        lines.leftover(usize::MAX, is_comment)?
     };
     match leftover {
         None => Ok(txn),
@@ -128,6 +129,9 @@ impl Section {
 
     /// Parses a line of this section, and adds it to the transaction.
     fn add_line(self, line: &[u8], txn: &mut TxnRequest) -> Result<()> {
+        if is_comment(line) {
+            return Ok(());
+        }
         if txn.compare.len() + txn.success.len() + txn.failure.len() == OPERATIONS_MAX {
             let text = format!("the transaction exceeds the limit of {OPERATIONS_MAX} operations");
             return Err(bad_input(text));
@@ -140,6 +144,10 @@ impl Section {
         }
         Ok(())
     }
+}
+
+fn is_comment(line: &[u8]) -> bool {
+    line.starts_with(b"#")
 }
 
 /// Reads a transaction: comparisons, success and failure operations, each ended by an empty line.
@@ -181,7 +189,7 @@ fn read_with_headings(
     loop {
         let raw_line = input.read()?;
         if raw_line.is_empty() {
-            return Ok(txn);
+            break;
         }
         check_complete(&raw_line, input.number)?;
 
@@ -192,6 +200,13 @@ fn read_with_headings(
             section.add_line(line, &mut txn)?;
         }
     }
+
+    if !matches!(section, Section::Failure) {
+        let text = "the input may be truncated: its last heading must be `failure:`, even if that \
+                    section is empty";
+        return Err(bad_input(text).explained());
+    }
+    Ok(txn)
 }
 
 /// Rejects a line that may have been cut short, as in `del --prefix /app/` for `/app/cache/`.
@@ -229,7 +244,7 @@ fn split_comparison(line: &[u8]) -> Option<ComparisonParts<'_>> {
     let rest = rest.strip_prefix(b")")?.trim_ascii_start();
     let (operator, rest) = split_before(rest, |byte| b" \t\"`".contains(byte));
     let (value, rest) = go_string(rest.trim_ascii_start())?;
-    if !rest.is_empty() {
+    if !rest.is_empty() && !is_comment(rest.trim_ascii_start()) {
         return None;
     }
 
@@ -276,8 +291,17 @@ fn comparison(line: &[u8]) -> Result<Compare> {
     })
 }
 
-/// Reads an operation: `get`, `put` or `del` as on the command line.
+/// Reads an operation. As in etcdctl, `#` is a valid key or value, so it starts a comment only
+/// where it cannot be an argument.
 fn operation(line: &[u8]) -> Result<RequestOp> {
+    match (parse_operation(line), before_comment(line)) {
+        (Err(_), Some(uncommented)) => parse_operation(uncommented),
+        (parsed, _) => parsed,
+    }
+}
+
+/// Parses `get`, `put` or `del` as on the command line.
+fn parse_operation(line: &[u8]) -> Result<RequestOp> {
     let words = split(line).map_err(|error| bad_input(error.to_string()))?;
     let line = lossy(line);
     if words.len() < 2 {

@@ -136,30 +136,44 @@ pub(crate) enum SplitError {
 pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, SplitError> {
     let mut words = Vec::new();
     let mut rest = line.trim_ascii_start();
-    while let Some(first) = rest.first() {
+    while !rest.is_empty() {
         if words.len() == WORDS_MAX {
             return Err(SplitError::TooManyWords);
         }
-        let word = match first {
-            b'"' => unquote(rest),
-            b'\'' => {
-                let (word, after) = split_before(&rest[1..], |byte| *byte == b'\'');
-                after.strip_prefix(b"'").map(|after| (word.to_vec(), after))
-            }
-            _ => {
-                let (word, after) = split_before(rest, u8::is_ascii_whitespace);
-                Some((word.to_vec(), after))
-            }
-        };
-
-        // A shell reads `"a"z` as one word. As two, it would make `del` delete a range.
-        let word = word.filter(|(_, after)| after.first().is_none_or(u8::is_ascii_whitespace));
-        let (word, after) =
-            word.ok_or_else(|| SplitError::Quoting(String::from_utf8_lossy(rest).into()))?;
+        let (word, after) = first_word(rest)
+            .ok_or_else(|| SplitError::Quoting(String::from_utf8_lossy(rest).into()))?;
         words.push(word);
-        rest = after.trim_ascii_start();
+        rest = after;
     }
     Ok(words)
+}
+
+/// The text before the first unquoted `#` that is a word of its own, if there is one.
+pub(crate) fn before_comment(line: &[u8]) -> Option<&[u8]> {
+    let mut rest = line.trim_ascii_start();
+    while split_before(rest, u8::is_ascii_whitespace).0 != b"#" {
+        rest = first_word(rest)?.1;
+    }
+    Some(&line[..line.len() - rest.len()])
+}
+
+/// Returns the word at the start of `text`, and the text from the next word on. `None` if `text` is
+/// empty or the word is badly quoted.
+fn first_word(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+    let (word, after) = match text.first()? {
+        b'"' => unquote(text)?,
+        b'\'' => {
+            let (word, after) = split_before(&text[1..], |byte| *byte == b'\'');
+            (word.to_vec(), after.strip_prefix(b"'")?)
+        }
+        _ => {
+            let (word, after) = split_before(text, u8::is_ascii_whitespace);
+            (word.to_vec(), after)
+        }
+    };
+
+    // A shell reads `"a"z` as one word. As two, it would make `del` delete a range.
+    after.first().is_none_or(u8::is_ascii_whitespace).then(|| (word, after.trim_ascii_start()))
 }
 
 #[cfg(test)]
