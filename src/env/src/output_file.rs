@@ -25,9 +25,14 @@ impl OutputKind {
     ///
     /// # Errors
     ///
-    /// Returns [`ErrorKind::AlreadyExists`] otherwise, or the error from reading the file. The
-    /// message does not name the path.
+    /// Returns [`ErrorKind::AlreadyExists`] otherwise, or the error from reading the file. Also
+    /// rejects `-`, which other tools take for stdout. The message does not name the path.
     pub fn check(self, path: &Path, inputs: &[PathBuf]) -> io::Result<()> {
+        if path == Path::new("-") {
+            let message = "this cannot be written to standard output; specify a path";
+            return Err(io::Error::new(ErrorKind::InvalidInput, message));
+        }
+
         let metadata = match fs::metadata(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             result => result?,

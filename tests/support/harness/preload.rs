@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `SYNC_MS` | each sync takes this much longer |
 //! | `SYNC_HANGS_WHILE` | syncs hang while this file exists; it may contain a limit in ms |
+//! | `DIR_SYNC_ERRNO` | syncing a directory fails with this error number |
 //! | `HANG_PATH` | opening a path that contains this text hangs |
 //! | `CLOCK_AHEAD_S` | the wall clock is ahead by this much |
 //! | `HOSTS` | name lookups are slow or fail, as configured in this file; see `getaddrinfo` |
@@ -59,6 +60,20 @@ pub extern "C" fn fdatasync(file: c_int) -> c_int {
     unsafe {
         usleep(pause);
         let sync: extern "C" fn(c_int) -> c_int = std::mem::transmute(next(c"fdatasync"));
+        sync(file)
+    }
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn fsync(file: c_int) -> c_int {
+    let errno = setting(c"DIR_SYNC_ERRNO");
+    // SAFETY: the signature matches libc's, and `errno` is thread-local.
+    unsafe {
+        if errno != 0 && std::path::Path::new(&format!("/proc/self/fd/{file}")).is_dir() {
+            *__errno_location() = errno;
+            return -1;
+        }
+        let sync: extern "C" fn(c_int) -> c_int = std::mem::transmute(next(c"fsync"));
         sync(file)
     }
 }

@@ -65,7 +65,7 @@ pub(crate) struct Backup {
 /// a failed backup may refer to.
 pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command) -> Result<()> {
     let [dir] = exactly(args.words, "backup requires exactly one directory")?;
-    if target::is_url(&dir) {
+    if target::is_url(&dir) || dir == "-" {
         return Err(Failure::usage("the target must be a directory; for S3, use `archive run`"));
     }
 

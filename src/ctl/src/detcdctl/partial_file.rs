@@ -87,9 +87,12 @@ impl PartialFile {
         self.file.sync_all().map_err(with_path(&self.target))?;
         fs::rename(&self.path, &self.target).map_err(with_path(&self.target))?;
 
-        // Make the rename durable. Errors are ignored: not every file system can sync a directory.
-        File::open(directory_of(&self.target)).and_then(|dir| dir.sync_all()).ok();
-        Ok(())
+        sync_directory(directory_of(&self.target)).map_err(|error| {
+            let path = self.target.display();
+            let text =
+                format!("{path} may not survive a crash: cannot fsync its directory: {error}");
+            io::Error::new(error.kind(), text)
+        })
     }
 }
 
@@ -136,6 +139,21 @@ impl Drop for LockFile {
 /// Creates a file that only its owner can read, because a backup holds all of the cluster's data.
 fn create_private(path: &Path) -> io::Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
+/// Makes the entries of `dir` durable, unless the file system has no such operation.
+fn sync_directory(dir: &Path) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+
+    let dir = match File::open(dir) {
+        // A write-only directory can't be opened, and therefore can't be synced either.
+        Err(error) if error.kind() == PermissionDenied => return Ok(()),
+        opened => opened?,
+    };
+    match dir.sync_all() {
+        Err(error) if matches!(error.kind(), InvalidInput | Unsupported) => Ok(()),
+        synced => synced,
+    }
 }
 
 fn directory_of(path: &Path) -> &Path {

@@ -2,6 +2,7 @@
 
 use super::target::{self, Scratch};
 use super::time_args;
+use crate::command_line::output_path;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::partial_file::PartialFile;
 use clap::Args;
@@ -30,6 +31,7 @@ pub(crate) struct Restore {
     /// Archive location: a directory or s3://BUCKET/PREFIX.
     archive: String,
     /// Snapshot file to create, which must not already exist.
+    #[arg(value_parser = output_path())]
     file: PathBuf,
     /// Point in time: a revision, a timestamp such as 2026-03-01T14:30:00Z, or "10m ago".
     #[arg(long, value_name = "MOMENT", default_value = "latest", value_parser = time_args::point)]

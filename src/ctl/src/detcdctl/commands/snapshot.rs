@@ -1,6 +1,7 @@
 //! `snapshot save`: writes a backup to a file.
 
-use crate::backups;
+use crate::backups::{self, revision_of};
+use crate::command_line::output_path;
 use crate::detcdctl::args::exactly;
 use crate::detcdctl::failure::cause::BadArgument;
 use crate::detcdctl::failure::{ERROR, Failure, INTERRUPTED, Result, with_timeout};
@@ -8,11 +9,15 @@ use crate::detcdctl::options::Options;
 use crate::detcdctl::output::progress_bar;
 use crate::detcdctl::partial_file::PartialFile;
 use crate::help::{examples, positionals};
+use crate::local_error::prefixed;
 use clap::Subcommand;
 use detcd_client::{Client, Retry};
+use detcd_env::escape::printable;
 use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use detcd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use std::path::PathBuf;
+use detcd_storage::bbolt::BboltError;
+use detcd_storage::{BackupDefect, BackupError};
+use std::path::{Path, PathBuf};
 use tokio::time::{Instant, timeout};
 use tonic::Streaming;
 
@@ -27,7 +32,7 @@ pub(crate) enum Snapshot {
     #[command(help_template = positionals(&[("<FILE>", "Snapshot file to write")]))]
     #[command(after_help = examples(&["detcdctl snapshot save backup.db"]))]
     Save {
-        #[arg(hide = true)]
+        #[arg(hide = true, value_name = "FILE", value_parser = output_path())]
         words: Vec<PathBuf>,
     },
     #[command(flatten)]
@@ -56,21 +61,57 @@ pub(crate) async fn save(words: Vec<PathBuf>, options: &Options) -> Result<()> {
         let mut part = PartialFile::create(&path)?;
         let download = Download::start_with_retries(&mut client, options).await?;
         let version = download.write(&mut part).await?;
-        part.publish()?;
-        Ok(version)
+        Ok((part, version))
     };
-    let version = if options.limits_long_commands {
+    let written = if options.limits_long_commands {
         with_timeout(options.client.command_timeout, written).await
     } else {
         written.await
     };
-    let version = version.map_err(|failure| failure.with_code(INTERRUPTED))?;
+    let (part, version) = written.map_err(|failure| failure.with_code(INTERRUPTED))?;
+    publish_unless_older(part, &path).await.map_err(|failure| failure.with_code(INTERRUPTED))?;
 
     println!("Snapshot saved at {}", path.display());
     if !version.is_empty() {
         println!("Server version {version}");
     }
     Ok(())
+}
+
+/// Renames `part` to `path`, unless that is a snapshot with a higher revision, which may be the
+/// last copy of writes that the member lacks.
+async fn publish_unless_older(part: PartialFile, path: &Path) -> Result<()> {
+    if let Some(existing) = existing_revision(path).await? {
+        let downloaded = revision_of(part.path()).await;
+        let downloaded = downloaded.map_err(|error| prefixed("the snapshot is unusable", error))?;
+        if downloaded < existing {
+            let text = format!(
+                "{} was not replaced, because it is at revision {existing}, but the member is at \
+                 {downloaded}. The member may be lagging, have lost data or belong to another \
+                 cluster. Use another member or another file name",
+                path.display()
+            );
+            return Err(Failure::of(printable(&text)).explained());
+        }
+    }
+    Ok(part.publish()?)
+}
+
+/// The revision of the snapshot at `path`, or `None` if the file is missing, empty or damaged.
+async fn existing_revision(path: &Path) -> anyhow::Result<Option<i64>> {
+    if !path.try_exists()? {
+        return Ok(None);
+    }
+    match revision_of(path).await {
+        Ok(revision) => Ok(Some(revision)),
+        // An I/O error does not show that the file is damaged.
+        Err(BackupError::Invalid { defect, .. })
+            if !matches!(*defect, BackupDefect::Database(BboltError::Io(_))) =>
+        {
+            Ok(None)
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// A backup whose first chunk has arrived. A download that breaks after that is not resumed.
