@@ -105,9 +105,23 @@ impl DataDir {
     /// Fails if a lock can't be acquired, `wal.location` can't be read, the recorded WAL
     /// directory is gone, or a restore is unfinished.
     pub async fn open_to_read(disk: Arc<dyn Disk>, root: &Path) -> Result<DataDir, StorageError> {
+        let wal_dir = location::find(&*disk, &root.join(MEMBER)).await?;
+        DataDir::open_to_read_with_wal(disk, root, wal_dir).await
+    }
+
+    /// Like `open_to_read`, with the WAL in `wal_dir` regardless of `wal.location`.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `open_to_read`.
+    pub async fn open_to_read_with_wal(
+        disk: Arc<dyn Disk>,
+        root: &Path,
+        wal_dir: PathBuf,
+    ) -> Result<DataDir, StorageError> {
         let lock = directory::lock(&*disk, root).await?;
         check_no_restore(&*disk, root).await?;
-        let wal = location::locate_to_read(&*disk, &root.join(MEMBER)).await?;
+        let wal = location::lock_to_read(&*disk, &root.join(MEMBER), wal_dir).await?;
         Ok(DataDir {
             disk,
             root: root.to_path_buf(),

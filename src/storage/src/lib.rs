@@ -52,7 +52,7 @@ pub use restore_marker::{is_restore_unfinished, restore_marker_path};
 pub use salvage::{ReadableLog, Salvage, SalvageError, SalvagedBackup};
 pub use set_aside::{SavedCopy, SetAside};
 pub use varint::Reader;
-pub use verify::{FileReport, verify};
+pub use verify::{FileReport, verify, verify_with_wal};
 pub use vote::{CorruptVote, Vote, VoteFiles};
 pub use wal::frame::Record;
 pub use wal::location as wal_location;

@@ -14,7 +14,7 @@ use detcd_env::Disk;
 use detcd_state::apply::{Position, StateMachine};
 use detcd_state::mvcc::Store;
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The result of checking one file, or the whole log.
@@ -34,12 +34,25 @@ pub struct FileReport {
 /// Fails if the directory can't be read, is in use by a running member, or requires a different
 /// version of detcd.
 pub async fn verify(disk: Arc<dyn Disk>, root: &Path) -> Result<Vec<FileReport>, StorageError> {
-    check_no_restore(&*disk, root).await?;
     let wal = location::find(&*disk, &root.join("member")).await?;
+    verify_with_wal(disk, root, wal).await
+}
+
+/// Like [`verify`], with the WAL in the directory `wal` regardless of `wal.location`.
+///
+/// # Errors
+///
+/// Fails like [`verify`].
+pub async fn verify_with_wal(
+    disk: Arc<dyn Disk>,
+    root: &Path,
+    wal: PathBuf,
+) -> Result<Vec<FileReport>, StorageError> {
+    check_no_restore(&*disk, root).await?;
     if !disk.exists(&wal).await.context(&wal, "looking for")? {
         return Err(StorageError::NotInitialized { path: wal });
     }
-    let dir = DataDir::open_to_read(disk, root).await?;
+    let dir = DataDir::open_to_read_with_wal(disk, root, wal).await?;
     let disk = &**dir.disk();
 
     let checkpoint_dir = dir.checkpoint_dir();

@@ -60,10 +60,6 @@ async fn copied_data_directory_never_modifies_the_original_wal() {
     }
 
     cluster.members[0].dir = copy.join("data");
-    let verified =
-        harness::detcdutl().args(["verify", "--data-dir"]).arg(copy.join("data")).output();
-    let warning = String::from_utf8(verified.unwrap().stderr).unwrap();
-    assert!(warning.contains("this WAL belongs to the original"), "{warning}");
 
     // The copy still records the original's WAL path, so it starts only with its own `--wal-dir`.
     cluster.spawn_with(0, &["--force-new-cluster"]).unwrap();

@@ -11,6 +11,7 @@ mod set_aside;
 mod stopped_member;
 mod timeline;
 mod triage;
+mod wal_dir;
 mod wal_dump;
 
 use crate::backups::{self, Defrag, FileOptions, Hashkv, Snapshot};
@@ -20,10 +21,11 @@ use crate::{local_hint, version};
 use anyhow::{Result, bail};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use detcd_env::RealDisk;
-use detcd_storage::{FORCE_FILE, FileReport, verify};
+use detcd_storage::{FORCE_FILE, FileReport, verify_with_wal};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
+use wal_dir::WalDirFlag;
 
 /// Offline tool for detcd snapshots and data directories.
 #[derive(Parser)]
@@ -52,6 +54,8 @@ enum Command {
         /// Path to the member's data directory.
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
+        #[command(flatten)]
+        wal: WalDirFlag,
     },
     /// Recover a Kubernetes StatefulSet from permanent quorum loss (beta; may lose data).
     ///
@@ -92,6 +96,7 @@ pub async fn main() -> ExitCode {
 
 async fn run() -> Result<()> {
     let parser = command_line::go_style(Cli::command());
+    let parser = ["defrag", "version"].into_iter().fold(parser, command_line::ignore_stray_words);
     let Some(matches) = command_line::parse(parser)? else { return Ok(()) };
     let cli = Cli::from_arg_matches(&matches)?;
     let format = &cli.options.write_out;
@@ -106,7 +111,7 @@ async fn run() -> Result<()> {
         Command::Hashkv(args) => backups::print_hash(&args, format).await?,
         Command::Defrag(args) => backups::defrag(&args)?,
         Command::Triage(args) => triage::triage(&args).await?,
-        Command::Verify { data_dir } => verify_member(&data_dir).await?,
+        Command::Verify { data_dir, wal } => verify_member(&data_dir, &wal).await?,
         Command::ForceNewCluster { data_dir } => force_new_cluster(&data_dir).await?,
         Command::Salvage(args) => salvage::salvage(&args).await?,
         Command::CheckConfig(args) => check_config::run(&args)?,
@@ -133,9 +138,9 @@ async fn force_new_cluster(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn verify_member(data_dir: &Path) -> Result<()> {
-    stopped_member::warn_of_foreign_log(data_dir).await;
-    let reports = verify(Arc::new(RealDisk::blocking()), data_dir).await?;
+async fn verify_member(data_dir: &Path, wal: &WalDirFlag) -> Result<()> {
+    let wal_dir = wal.locate(data_dir).await?;
+    let reports = verify_with_wal(Arc::new(RealDisk::blocking()), data_dir, wal_dir).await?;
     let mut corrupt = 0;
     for FileReport { detail, corruption } in reports {
         match corruption {

@@ -2,7 +2,9 @@
 
 mod followed;
 
+use crate::command_line::output_path;
 use crate::detcdutl::stopped_member::{Access, StoppedMember};
+use crate::detcdutl::wal_dir::WalDirFlag;
 use anyhow::{Result, bail};
 use detcd_env::RealDisk;
 use detcd_raft::Loss;
@@ -16,13 +18,15 @@ pub(crate) struct Salvage {
     /// Path to the member's data directory.
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
+    #[command(flatten)]
+    wal: WalDirFlag,
     /// Truncate the WAL at the first corruption. Without this flag, nothing is modified.
     #[arg(long)]
     write: bool,
     /// Save all readable keys as a backup, including those after a WAL gap or in corrupt data
     /// files. Also converts the data of a cluster that used --follow, with its history. Does not
     /// modify the data directory.
-    #[arg(long, value_name = "FILE", conflicts_with = "write")]
+    #[arg(long, value_name = "FILE", conflicts_with = "write", value_parser = output_path())]
     backup: Option<PathBuf>,
 }
 
@@ -36,7 +40,8 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<()> {
         None if args.write => Access::Write,
         None => Access::Read,
     };
-    let StoppedMember { dir, votes, found } = StoppedMember::open(&args.data_dir, access).await?;
+    let StoppedMember { dir, votes, found } =
+        StoppedMember::open(&args.data_dir, &args.wal, access).await?;
     let found = match args.backup {
         Some(_) if followed::needs_corrupt_checkpoint(&found) => {
             found.with_newest_checkpoint(&dir, &votes).await?

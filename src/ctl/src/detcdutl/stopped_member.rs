@@ -1,8 +1,9 @@
 //! `StoppedMember`: a member's locked data directory and its recoverable contents.
 
 use crate::detcdutl::read_only_disk::ReadOnlyDisk;
+use crate::detcdutl::wal_dir::{WalDirError, WalDirFlag};
 use detcd_env::RealDisk;
-use detcd_storage::{DataDir, Salvage, StorageError, VoteFiles, wal_location};
+use detcd_storage::{DataDir, Salvage, StorageError, VoteFiles};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -23,17 +24,26 @@ pub(crate) enum Access {
 
 impl StoppedMember {
     /// Reads and verifies all files in `root`.
-    pub(crate) async fn open(root: &Path, access: Access) -> Result<StoppedMember, OpenError> {
+    pub(crate) async fn open(
+        root: &Path,
+        flag: &WalDirFlag,
+        access: Access,
+    ) -> Result<StoppedMember, OpenError> {
         if !root.join("member/runs").try_exists().unwrap_or(true) {
             return Err(OpenError::NoMember(root.to_path_buf()));
         }
 
+        let wal_dir = flag.locate(root).await?;
         let dir = match access {
             Access::Read | Access::Convert => {
-                warn_of_foreign_log(root).await;
-                DataDir::open_to_read(Arc::new(ReadOnlyDisk::default()), root).await?
+                DataDir::open_to_read_with_wal(Arc::new(ReadOnlyDisk::default()), root, wal_dir)
+                    .await?
             }
-            Access::Write => DataDir::open(Arc::new(RealDisk::blocking()), root).await?,
+            Access::Write => {
+                // A requested directory is recorded along with this spelling of `root`.
+                let requested = flag.wal_dir.is_some().then_some(wal_dir.as_path());
+                DataDir::open_with_wal(Arc::new(RealDisk::blocking()), root, requested).await?
+            }
         };
         let dir = if matches!(access, Access::Convert) { dir.accept_followed() } else { dir };
         let votes = VoteFiles::open(dir.disk().clone(), &dir.vote_dir()).await?;
@@ -41,22 +51,6 @@ impl StoppedMember {
             Some(found) => Ok(StoppedMember { dir, votes, found }),
             None => Err(OpenError::NoOwner(root.to_path_buf())),
         }
-    }
-}
-
-/// Warns if `root` may be a copy whose recorded `--wal-dir` still points to the original's WAL.
-pub(crate) async fn warn_of_foreign_log(root: &Path) {
-    let disk = RealDisk::blocking();
-    let member = root.join("member");
-    if let Err(StorageError::WalDirNotSpecified { .. }) =
-        wal_location::choose(&disk, &member, None).await
-        && let Ok(log) = wal_location::find(&disk, &member).await
-    {
-        eprintln!(
-            "Warning: reading the WAL in {}. If {} is a copy, this WAL belongs to the original.",
-            log.display(),
-            root.display()
-        );
     }
 }
 
@@ -70,6 +64,8 @@ pub(crate) enum OpenError {
          restore a backup"
     )]
     NoOwner(PathBuf),
+    #[error("{0}")]
+    WalDir(#[from] WalDirError),
     #[error("{0}{note}", note = missing_wal_note(.0))]
     Storage(#[from] StorageError),
 }
@@ -81,9 +77,6 @@ fn set_aside_note(root: &Path) -> &'static str {
 fn missing_wal_note(error: &StorageError) -> &'static str {
     if matches!(error, StorageError::WalGone { .. }) {
         ". If that disk has failed, rename member/wal.location to continue without the WAL"
-    } else if matches!(error, StorageError::WalDirNotSpecified { .. }) {
-        ". Start detcd once with both directories. Even if startup fails, this command will then \
-         find the WAL"
     } else {
         ""
     }

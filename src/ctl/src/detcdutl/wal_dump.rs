@@ -1,6 +1,7 @@
 //! `detcdutl wal dump`: prints a member's WAL records in write order, like `etcd-dump-logs`.
 
 use crate::detcdutl::display_value::{DisplayValue, conf_change, request};
+use crate::detcdutl::wal_dir::WalDirFlag;
 use crate::local_error::prefixed;
 use anyhow::{Result, bail};
 use clap::{ArgGroup, Args, Subcommand};
@@ -10,7 +11,7 @@ use detcd_proto::raftpb;
 use detcd_raft::{Entry, EntryKind, HardState, Stamp, stamp_of};
 use detcd_state::apply::lineage::is_no_op;
 use detcd_state::apply::request::try_decode;
-use detcd_storage::{End, Record, SegmentHeader, Step, etcd_wal, wal_location, walk};
+use detcd_storage::{End, Record, SegmentHeader, Step, etcd_wal, walk};
 use prost::Message;
 use serde_json::json;
 use std::io::{self, BufWriter, Write};
@@ -28,7 +29,7 @@ pub(crate) enum Wal {
 /// If the member is running, the last record may appear incomplete.
 #[derive(Args)]
 #[group(skip)]
-#[command(group = ArgGroup::new("dir").args(["data_dir", "wal_dir"]).required(true))]
+#[command(group = ArgGroup::new("dir").args(["data_dir", "wal_dir"]).required(true).multiple(true))]
 pub(crate) struct Dump {
     /// Path to the member's data directory. The WAL is located automatically.
     #[arg(long, value_name = "DIR")]
@@ -95,10 +96,7 @@ pub(crate) async fn dump(args: &Dump, format: &str) -> Result<()> {
 /// Locates the WAL directory.
 async fn wal_dir(args: &Dump) -> Result<PathBuf> {
     let dir = match &args.data_dir {
-        Some(data_dir) => {
-            super::stopped_member::warn_of_foreign_log(data_dir).await;
-            wal_location::find(&RealDisk::blocking(), &data_dir.join("member")).await?
-        }
+        Some(data_dir) => WalDirFlag { wal_dir: args.wal_dir.clone() }.locate(data_dir).await?,
         None => args.wal_dir.clone().expect("clap requires --data-dir or --wal-dir"),
     };
     let etcd_segments = etcd_wal::segments(&RealDisk::blocking(), &dir).await;

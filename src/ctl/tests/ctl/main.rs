@@ -9,6 +9,7 @@ mod backup_compaction;
 mod backup_memory;
 mod backup_stale;
 mod backup_status;
+mod copied_members;
 mod doctor;
 mod endpoints;
 mod escapes;

@@ -1,7 +1,7 @@
 //! Tests that a command deletes or replaces only the files that the user means it to.
 
-use crate::{run, split_args, start, stdout_of};
-use harness::{Output, Run, detcdutl};
+use crate::{WAIT, run, split_args, start, stdout_of};
+use harness::{Output, Run, detcdctl, detcdutl, eventually};
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, symlink};
 use std::process::Command;
@@ -68,7 +68,7 @@ fn snapshot_replaces_only_a_snapshot_or_an_empty_file() {
 
     // This link works like `/dev/stdout`, which leads to a regular file after a redirection.
     symlink("/dev/fd/1", path("stdout")).unwrap();
-    let mut command = harness::detcdctl(url);
+    let mut command = detcdctl(url);
     command.args(["snapshot", "save"]).arg(path("stdout"));
     let output = command.stdout(fs::File::create(path("redirected")).unwrap()).run();
     assert_fails(&output, "not a regular file");
@@ -121,4 +121,75 @@ fn offline_commands_replace_only_their_own_output() {
     // A report may have passed through an editor on its way from another machine.
     fs::write(dir.join("marked.json"), [b"\xef\xbb\xbf", &before[0][..]].concat()).unwrap();
     assert_eq!(utl("triage marked.json").stdout, utl("triage 0.json").stdout);
+}
+
+#[test]
+fn snapshot_of_a_lagging_member_does_not_replace_a_newer_one() {
+    let mut cluster = start(3, &[]);
+    let urls = cluster.endpoints();
+    let file = cluster.members[0].dir.with_file_name("latest.db");
+    let line = format!("snapshot save {} --command-timeout=60s", file.display());
+
+    // Restarting the others closes their connections, which would buffer the put for the third.
+    cluster.freeze(2).unwrap();
+    for index in 0..2 {
+        cluster.kill(index).unwrap();
+        cluster.spawn(index).unwrap();
+    }
+    eventually(WAIT, "a put", || run(&urls[0], &split_args("put k v"), "").status.success());
+    stdout_of(&urls[0], &line, "");
+    let newer = fs::read(&file).unwrap();
+
+    cluster.kill(0).unwrap();
+    cluster.kill(1).unwrap();
+    cluster.signal(2, "-CONT").unwrap();
+    assert_fails(&run(&urls[2], &split_args(&line), ""), "but the member is at 1.");
+    assert!(fs::read(&file).unwrap() == newer);
+
+    // A damaged snapshot is not worth keeping.
+    fs::write(&file, &newer[..100]).unwrap();
+    stdout_of(&urls[2], &line, "");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn backup_fails_if_its_directory_entry_may_not_be_durable() {
+    use rustix::io::Errno;
+
+    let cluster = start(1, &[]);
+    let dir = cluster.members[0].dir.parent().unwrap();
+    let library = harness::faults::library(dir).unwrap();
+
+    for line in ["snapshot save a.db", "backup backups"] {
+        let run_with = |errno: Errno| {
+            let mut command = detcdctl(&cluster.endpoints()[0]);
+            command.env("LD_PRELOAD", &library).current_dir(dir).args(split_args(line));
+            command.env("DIR_SYNC_ERRNO", errno.raw_os_error().to_string()).run()
+        };
+        assert_fails(&run_with(Errno::IO), "cannot fsync its directory");
+        run_with(Errno::INVAL).into_result().unwrap();
+        run_with(Errno::NOTSUP).into_result().unwrap();
+    }
+}
+
+#[test]
+fn dash_is_not_taken_for_a_file_name() {
+    let mut cluster = start(1, &[]);
+    let dir = cluster.members[0].dir.clone();
+
+    for (line, reason) in [
+        ("snapshot save -", "standard output"),
+        ("timeline --page -", "standard output"),
+        ("archive restore archive -", "standard output"),
+        ("backup -", "must be a directory"),
+    ] {
+        let mut command = detcdctl(&cluster.endpoints()[0]);
+        assert_fails(&command.current_dir(&dir).args(split_args(line)).run(), reason);
+    }
+
+    cluster.kill(0).unwrap();
+    for line in ["salvage --data-dir . --backup -", "triage . --save -", "timeline . --page -"] {
+        assert_fails(&detcdutl().current_dir(&dir).args(split_args(line)).run(), "standard output");
+    }
+    assert!(!dir.join("-").exists());
 }

@@ -7,7 +7,7 @@
 //! In a copy of the data directory, the file still points to the original's WAL, so rehearsing
 //! `--force-new-cluster` on the copy would destroy the real cluster. To prevent this, the file also
 //! records where it was written. In any other location, only a WAL given explicitly by `--wal-dir`
-//! may be modified.
+//! may be used.
 
 use crate::directory;
 use crate::error::{IoContext, StorageError, is_bad_inode, length_in_memory};
@@ -59,6 +59,11 @@ pub struct WalDir {
 pub async fn find(disk: &dyn Disk, member_dir: &Path) -> Result<PathBuf, StorageError> {
     let recorded = read(disk, member_dir).await?;
     Ok(recorded.map_or_else(|| member_dir.join("wal"), |location| location.wal_dir))
+}
+
+/// The path at which the `wal.location` in `member_dir` was written, if it is known.
+pub async fn origin(disk: &dyn Disk, member_dir: &Path) -> Option<PathBuf> {
+    read(disk, member_dir).await.ok()??.member_dir.map(PathBuf::from)
 }
 
 /// Selects the WAL directory that may be modified along with `member_dir`: `requested` if given,
@@ -155,16 +160,16 @@ pub(crate) async fn locate(
     Ok(WalDir { dir, is_separate: true, _lock: lock })
 }
 
-/// Like `find`, but also locks the directory.
-pub(crate) async fn locate_to_read(
+/// Locks the WAL directory `dir` of the member in `member_dir`, without modifying any file.
+pub(crate) async fn lock_to_read(
     disk: &dyn Disk,
     member_dir: &Path,
+    dir: PathBuf,
 ) -> Result<WalDir, StorageError> {
-    let Some(Location { wal_dir: dir, .. }) = read(disk, member_dir).await? else {
-        let dir = member_dir.join("wal");
+    if is_same(&dir, &member_dir.join("wal")) {
         let lock = directory::lock_without_file(disk, &dir).await?;
         return Ok(WalDir { dir, is_separate: false, _lock: lock });
-    };
+    }
 
     // As in `locate`, a directory with neither a lock file nor a log is probably not mounted.
     let has_lock_file = disk.exists(&dir.join(LOCK_NAME)).await.unwrap_or(true);

@@ -177,7 +177,7 @@ fn print_losses(best: &Report, kept: u64, reports: &[Report]) {
 fn print_force_new_cluster(label: &str, report: &Report) {
     println!("{label:8} Recover from entry {} using only {report}:", report.intact.index);
     if report.condition == Condition::Damaged {
-        println!("           detcdutl salvage --data-dir {} --write", shell_word(&report.data_dir));
+        println!("           detcdutl salvage {} --write", report.directory_flags());
     }
     println!("           detcd ITS_USUAL_FLAGS --force-new-cluster");
 }
@@ -191,8 +191,5 @@ fn print_backup_commands(reports: &[Report]) {
 fn print_backup_command(report: &Report) {
     // The file belongs in the current directory, whatever the member is called.
     let file = shell_word(&format!("{}.db", report.name_of(report.member_id).replace('/', "_")));
-    println!(
-        "           detcdutl salvage --data-dir {} --backup {file}",
-        shell_word(&report.data_dir)
-    );
+    println!("           detcdutl salvage {} --backup {file}", report.directory_flags());
 }

@@ -8,7 +8,9 @@ mod history;
 mod report;
 mod verdict;
 
+use crate::command_line::output_path;
 use crate::detcdutl::stopped_member::OpenError;
+use crate::detcdutl::wal_dir::WalDirFlag;
 use detcd_env::escape::shell_word;
 use detcd_env::text;
 use report::Report;
@@ -30,15 +32,21 @@ pub(crate) struct Triage {
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// Save a report for comparison on another machine. The report contains no keys.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = output_path())]
     save: Option<PathBuf>,
+    #[command(flatten)]
+    wal: WalDirFlag,
 }
 
 pub(crate) async fn triage(args: &Triage) -> Result<(), TriageError> {
+    if args.wal.wal_dir.is_some() && args.paths.iter().filter(|path| path.is_dir()).count() > 1 {
+        return Err(TriageError::AmbiguousWalDir);
+    }
+
     let mut reports = Vec::new();
     for path in &args.paths {
         if path.is_dir() {
-            reports.push(Report::read(path).await.map_err(TriageError::Directory)?);
+            reports.push(Report::read(path, &args.wal).await.map_err(TriageError::Directory)?);
         } else {
             reports.extend(load(path).map_err(|error| TriageError::Load(path.clone(), error))?);
         }
@@ -101,6 +109,8 @@ pub(crate) enum TriageError {
     Directory(OpenError),
     #[error("{0} is neither a directory nor a file written by `triage --save`: {1}")]
     Load(PathBuf, #[source] io::Error),
+    #[error("--wal-dir applies to one data directory; use --save on each, and compare the reports")]
+    AmbiguousWalDir,
     #[error("cannot write {0}: {1}")]
     Save(PathBuf, #[source] io::Error),
     #[error("--save: {0} is also an input; choose another file")]

@@ -2,7 +2,8 @@
 
 use super::history::History;
 use crate::detcdutl::stopped_member::{Access, OpenError, StoppedMember};
-use detcd_env::escape::printable;
+use crate::detcdutl::wal_dir::WalDirFlag;
+use detcd_env::escape::{printable, shell_word};
 use detcd_raft::{EntryKind, Index, Loss, Term};
 use detcd_state::apply::recorded_members;
 use detcd_state::apply::request::{self, Op};
@@ -16,6 +17,8 @@ use std::path::Path;
 pub(super) struct Report {
     /// The absolute path on the member's machine.
     pub(super) data_dir: String,
+    /// The WAL directory, if it had to be specified.
+    pub(super) wal_dir: Option<String>,
     pub(super) cluster_id: u64,
     pub(super) member_id: u64,
     /// Member names, where known.
@@ -63,8 +66,9 @@ pub(super) enum Condition {
 impl Report {
     /// Examines the data directory `root` without modifying it. Determines both the intact prefix
     /// of the log and everything that a salvage could recover beyond it.
-    pub(super) async fn read(root: &Path) -> Result<Report, OpenError> {
-        let StoppedMember { dir, votes, found } = StoppedMember::open(root, Access::Read).await?;
+    pub(super) async fn read(root: &Path, wal: &WalDirFlag) -> Result<Report, OpenError> {
+        let StoppedMember { dir, votes, found } =
+            StoppedMember::open(root, wal, Access::Read).await?;
         let intact = found.last_kept_entry();
         let history = History::of(&found);
         let halt_file = dir.vote_dir().join(HALT_FILE);
@@ -86,6 +90,7 @@ impl Report {
 
         Ok(Report {
             data_dir: std::path::absolute(root).as_deref().unwrap_or(root).display().to_string(),
+            wal_dir: wal.wal_dir.is_some().then(|| dir.wal_dir().display().to_string()),
             cluster_id: readable.metadata.cluster_id,
             member_id: readable.metadata.member_id,
             names: names(&readable),
@@ -101,6 +106,12 @@ impl Report {
             learners: readable.members.learners,
             damage: readable.damage,
         })
+    }
+
+    /// The flags that select this member's directories, quoted for the shell.
+    pub(super) fn directory_flags(&self) -> String {
+        let wal_flag = self.wal_dir.as_ref().map(|dir| format!(" --wal-dir {}", shell_word(dir)));
+        format!("--data-dir {}{}", shell_word(&self.data_dir), wal_flag.unwrap_or_default())
     }
 
     /// Whether a member can resume from this directory. A removed member can't.
