@@ -25,6 +25,7 @@ mod probe;
 mod process_tree;
 mod timeline;
 mod top;
+mod watchdog;
 
 use crate::version;
 use crate::{backups, command_line};
@@ -198,6 +199,9 @@ fn is_offline_tool() -> bool {
 /// Parses the command line and runs its command. Stores the client's settings in `config`, because
 /// the hints after an error need them.
 async fn run(config: &OnceCell<Config>) -> Result<()> {
+    if watchdog::is_this_process() {
+        return Ok(watchdog::run().await?);
+    }
     if is_offline_tool() {
         return files::run(own_name()).await;
     }

@@ -1,43 +1,59 @@
-//! Stops a child process together with its descendants.
+//! Stops a job together with all processes that it has started.
 //!
 //! A job is often a shell script, whose current command survives a signal to the shell. A process
 //! group of its own would solve that, but would detach the job from Ctrl-C and from the terminal.
-//! Descendants are therefore found through `/proc`. Without it, only the child is stopped.
+//! Its processes are therefore found through `/proc`. Without it, only the first one is stopped.
 
 use detcd_env::platform;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
-use tokio::process::Child;
 use tokio::time::{sleep, timeout};
 
 /// The time between SIGTERM and SIGKILL, as in `consul lock`.
-const GRACE_PERIOD: Duration = Duration::from_secs(5);
+pub(crate) const GRACE_PERIOD: Duration = Duration::from_secs(5);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
+/// SIGKILL is repeated, because a process may fork just before it is killed.
+const KILL_ROUNDS_MAX: usize = 10;
 
-/// Sends SIGTERM to `child` and its descendants, and SIGKILL to those that outlast the grace
-/// period.
-pub(crate) async fn terminate(child: &mut Child) {
-    let Some(root) = child.id().and_then(|id| i32::try_from(id).ok()) else { return };
+/// Sends SIGTERM to a job's processes, and SIGKILL to those that outlast `grace_period`.
+///
+/// The job consists of the process `root_id`, the processes whose environment has the entry
+/// `marker` (`NAME=VALUE`), and their descendants. The marker finds those whose parent has exited.
+pub(crate) async fn terminate(root_id: Option<u32>, marker: &[u8], grace_period: Duration) {
+    // List the tree first, because a process that loses its parent leaves it. Reading every
+    // environment takes longer, so it must not delay these signals.
+    let root = root_id.and_then(|id| Process::read(id.try_into().ok()?));
+    let mut tree = with_descendants(Vec::from_iter(root), all_processes());
+    tree.iter().for_each(|process| send(process.id, Signal::TERM));
 
-    // List the tree first, because a process that loses its parent leaves it.
-    let tree = with_descendants(Vec::from_iter(Process::read(root)));
-    send(root, Signal::TERM);
-    for process in tree.iter().filter(|process| process.id != root) {
+    let signaled: Vec<i32> = tree.iter().map(|process| process.id).collect();
+    tree = find_job(tree, marker);
+    for process in tree.iter().filter(|process| !signaled.contains(&process.id)) {
         send(process.id, Signal::TERM);
     }
 
     let exited = async {
-        drop(child.wait().await);
-        while tree.iter().any(Process::is_running) {
+        while !tree.is_empty() {
             sleep(POLL_PAUSE).await;
+            if !tree.iter().any(Process::is_running) {
+                // A signal handler may have started other processes.
+                tree = find_job(Vec::new(), marker);
+            }
         }
     };
-    if timeout(GRACE_PERIOD, exited).await.is_err() {
-        for process in with_descendants(tree.into_iter().filter(Process::is_running).collect()) {
-            send(process.id, Signal::KILL);
+    if timeout(grace_period, exited).await.is_ok() {
+        return;
+    }
+
+    for _ in 0..KILL_ROUNDS_MAX {
+        tree = find_job(tree, marker);
+        if tree.is_empty() {
+            return;
         }
-        drop(child.start_kill());
+        tree.iter().for_each(|process| send(process.id, Signal::KILL));
+        sleep(POLL_PAUSE).await;
     }
 }
 
@@ -46,13 +62,30 @@ fn send(id: i32, signal: Signal) {
     let _sent = Pid::from_raw(id).map(|pid| kill_process(pid, signal));
 }
 
-/// Appends all descendants of the processes in `tree`, with parents before their children.
-fn with_descendants(mut tree: Vec<Process>) -> Vec<Process> {
-    let own_dir = platform::current().process_dir("self").unwrap_or_default();
+/// The processes in `known` that still run, those that have `marker`, and their descendants.
+fn find_job(mut known: Vec<Process>, marker: &[u8]) -> Vec<Process> {
+    known.retain(Process::is_running);
+    let mut others = all_processes();
+    others.retain(|other| known.iter().all(|process| process.id != other.id));
+
+    known.extend(others.extract_if(.., |process| process.has_variable(marker)));
+    with_descendants(known, others)
+}
+
+/// This process's directory in `/proc`, if the system has one.
+fn own_dir() -> Option<PathBuf> {
+    platform::current().process_dir("self").ok().filter(|dir| dir.exists())
+}
+
+fn all_processes() -> Vec<Process> {
+    let own_dir = own_dir().unwrap_or_default();
     let entries = own_dir.parent().into_iter().flat_map(fs::read_dir).flatten().flatten();
     let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    let mut others: Vec<Process> = ids.filter_map(Process::read).collect();
+    ids.filter_map(Process::read).collect()
+}
 
+/// Appends the descendants of `tree` that are among `others`, with parents before their children.
+fn with_descendants(mut tree: Vec<Process>, mut others: Vec<Process>) -> Vec<Process> {
     let mut index = 0;
     while let Some(parent_id) = tree.get(index).map(|parent| parent.id) {
         tree.extend(others.extract_if(.., |process| process.parent_id == parent_id));
@@ -71,8 +104,12 @@ struct Process {
 impl Process {
     /// Parses `/proc/ID/stat` (see proc_pid_stat(5)). Returns `None` if the process has exited.
     fn read(id: i32) -> Option<Process> {
-        let dir = platform::current().process_dir(&id.to_string()).ok()?;
-        let stat = fs::read(dir.join("stat")).ok()?;
+        if own_dir().is_none() {
+            test_kill_process(Pid::from_raw(id)?).ok()?;
+            return Some(Process { id, parent_id: 0, start_ticks: 0 });
+        }
+
+        let stat = read_file(id, "stat")?;
         // The program name is in parentheses, and may contain any bytes.
         let after_name = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?;
         let fields: Vec<&str> = after_name.split_whitespace().collect();
@@ -88,4 +125,13 @@ impl Process {
     fn is_running(&self) -> bool {
         Process::read(self.id).is_some_and(|now| now.start_ticks == self.start_ticks)
     }
+
+    fn has_variable(&self, entry: &[u8]) -> bool {
+        let environment = read_file(self.id, "environ").unwrap_or_default();
+        environment.split(|byte| *byte == 0).any(|other| other == entry)
+    }
+}
+
+fn read_file(id: i32, name: &str) -> Option<Vec<u8>> {
+    fs::read(platform::current().process_dir(&id.to_string()).ok()?.join(name)).ok()
 }

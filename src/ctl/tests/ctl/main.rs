@@ -17,6 +17,7 @@ mod etcd_flags;
 mod help;
 mod hints;
 mod input;
+mod killed_locks;
 mod large_files;
 mod overwrites;
 mod portable;

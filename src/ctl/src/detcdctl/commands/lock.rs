@@ -10,7 +10,8 @@ use crate::detcdctl::output::Output;
 use crate::detcdctl::output::background::{
     BackgroundWriter, FLUSH_TIMEOUT, flush_timeout_after_loss,
 };
-use crate::detcdctl::process_tree;
+use crate::detcdctl::process_tree::{self, GRACE_PERIOD};
+use crate::detcdctl::watchdog::Watchdog;
 use crate::help::{examples, positionals};
 use bytes::Bytes;
 use clap::Args;
@@ -18,6 +19,7 @@ use detcd_client::{Client, KeyQueue, Session, WireError};
 use detcd_proto::etcdserverpb::RangeResponse;
 use std::ffi::OsStr;
 use std::future::pending;
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
@@ -33,6 +35,8 @@ const DEFAULT_TTL: i64 = 60;
 const PROGRAM_KILLED: u8 = 255;
 /// The error message for a lock that was lost.
 const LOCK_EXPIRED: &str = "session expired";
+/// The environment variable that passes the lock's key to the command.
+const KEY_VARIABLE: &str = "ETCD_LOCK_KEY";
 
 /// Hold a lock until interrupted, or while a command runs.
 #[derive(Args)]
@@ -50,7 +54,7 @@ pub(crate) struct Lock {
     /// Session TTL, which is how long the lock remains held if this process dies.
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     ttl: i64,
-    /// Let the command finish if the lock is lost, as etcdctl does, instead of terminating it.
+    /// Let the command finish if the lock is lost or this process dies, as etcdctl does.
     #[arg(long)]
     keep_running: bool,
 }
@@ -142,18 +146,65 @@ impl Contender {
         self.release(Ok(()), expired).await
     }
 
-    /// Runs `program`, and releases the lock. If the lock is lost first, terminates the program,
-    /// or with `keep_running` only warns.
+    /// Runs `program`, and releases the lock. If the lock is lost first or this process dies, the
+    /// program is terminated, unless `keep_running` is set.
     async fn supervise(
         mut self,
         program: &[Bytes],
         held: &RangeResponse,
+        ttl: i64,
         keep_running: bool,
     ) -> Result<()> {
-        let mut child = match spawn(program, held) {
-            Ok(child) => child,
-            Err(failure) => return self.release(Err(failure), LOCK_EXPIRED).await,
+        // The key contains the lease ID, so only this job's processes have this variable.
+        let marker = [KEY_VARIABLE.as_bytes(), b"=", &held.kvs[0].key].concat();
+        let mut watchdog = if keep_running { None } else { self.start_watchdog(&marker, ttl) };
+
+        let outcome = match spawn(program, held) {
+            Ok(child) => {
+                if let Some(watchdog) = &mut watchdog
+                    && let Some(id) = child.id()
+                    && let Err(error) = watchdog.watch(id).await
+                {
+                    self.warn_of_missing_watchdog(&error);
+                }
+                self.wait_for(child, held, &marker, keep_running).await
+            }
+            Err(failure) => Some(Err(failure)),
         };
+        if let Some(watchdog) = watchdog {
+            watchdog.cancel().await;
+        }
+
+        let Some(outcome) = outcome else {
+            self.stderr.flush(FLUSH_TIMEOUT).await;
+            return Err(session_expired(LOCK_EXPIRED));
+        };
+        self.release(outcome, LOCK_EXPIRED).await
+    }
+
+    fn start_watchdog(&self, marker: &[u8], ttl: i64) -> Option<Watchdog> {
+        // If renewals were succeeding, the lock outlives this process by two thirds of the TTL.
+        let grace_period = GRACE_PERIOD.min(Duration::from_secs(ttl.unsigned_abs()) / 2);
+        let started = Watchdog::start(marker, grace_period);
+        started.inspect_err(|error| self.warn_of_missing_watchdog(error)).ok()
+    }
+
+    /// The job still runs, as it would with etcdctl, for example in a chroot without `/proc`.
+    fn warn_of_missing_watchdog(&self, error: &io::Error) {
+        self.stderr.write(format!(
+            "Warning: cannot start the watchdog that stops the command if this process dies: \
+             {error}\n"
+        ));
+    }
+
+    /// Returns the outcome of `child`, or `None` if it was terminated because the lock was lost.
+    async fn wait_for(
+        &mut self,
+        mut child: Child,
+        held: &RangeResponse,
+        marker: &[u8],
+        keep_running: bool,
+    ) -> Option<Result<()>> {
         let is_lost = tokio::select! {
             biased;
             _ = child.wait() => false,
@@ -164,13 +215,13 @@ impl Contender {
             self.stderr.write("Warning: the lock may be lost, but the command keeps running\n");
         } else if is_lost {
             self.stderr.write("Warning: the lock may be lost, so the command is terminated\n");
-            process_tree::terminate(&mut child).await;
-            self.stderr.flush(FLUSH_TIMEOUT).await;
-            return Err(session_expired(LOCK_EXPIRED));
+            let id = child.id();
+            // Without `/proc`, a process looks alive until it is reaped.
+            tokio::spawn(async move { child.wait().await });
+            process_tree::terminate(id, marker, GRACE_PERIOD).await;
+            return None;
         }
-
-        let outcome = child.wait().await.map_err(Failure::from).and_then(propagate_exit);
-        self.release(outcome, LOCK_EXPIRED).await
+        Some(child.wait().await.map_err(Failure::from).and_then(propagate_exit))
     }
 
     /// Revokes the lease, so that the next holder need not wait for it to expire. Returns `outcome`
@@ -226,7 +277,7 @@ pub(crate) async fn lock(args: Lock, options: &Options) -> Result<()> {
     let mut contender = Contender::start(options, name, ttl).await?;
     match contender.acquire(Bytes::new(), "mutex: session is expired").await {
         Ok(held) if program.is_empty() => contender.hold(&held, options.output, LOCK_EXPIRED).await,
-        Ok(held) => contender.supervise(program, &held, args.keep_running).await,
+        Ok(held) => contender.supervise(program, &held, ttl, args.keep_running).await,
         Err(failure) => contender.release(Err(failure), LOCK_EXPIRED).await,
     }
 }
@@ -237,7 +288,7 @@ fn spawn(program: &[Bytes], held: &RangeResponse) -> Result<Child> {
     let revision = held.header.unwrap_or_default().revision;
     let spawned = Command::new(OsStr::from_bytes(&program[0]))
         .args(program[1..].iter().map(|word| OsStr::from_bytes(word)))
-        .env("ETCD_LOCK_KEY", OsStr::from_bytes(&held.kvs[0].key))
+        .env(KEY_VARIABLE, OsStr::from_bytes(&held.kvs[0].key))
         .env("ETCD_LOCK_REV", revision.to_string())
         .stdin(Stdio::null())
         .spawn();
