@@ -80,9 +80,18 @@ impl RaftCore {
             return false;
         }
 
+        let Some(known) = self.state.forked_peers.get(&from) else { return true };
+
+        // An outdated sole voter does not halt this member, which would ignore its own history's
+        // candidates if it kept following it. The verdict holds for the rest of that stamped term.
+        let is_same_term =
+            anchor.is_some_and(|it| (it.term, it.stamp) == (known.term, known.stamp));
+        if is_same_term && self.is_from_outdated_sole_voter(message) {
+            return false;
+        }
+
         // A peer that is ahead may be the only one that can tell. It drops our votes, so without
         // pre-vote its campaigns would only keep raising the term.
-        let Some(known) = self.state.forked_peers.get(&from) else { return true };
         if anchor == Some(*known) {
             return !matches!(payload, Payload::PreVote { .. } | Payload::Vote { .. });
         }
@@ -102,8 +111,7 @@ impl RaftCore {
     fn handle_fork(&mut self, message: &Message, is_from_leader: bool) {
         let peer = message.from;
         let provenance = message.provenance;
-        let is_sole_voter = provenance.is_some_and(|provenance| provenance.is_sole_voter);
-        if is_from_leader && self.yields_to(peer, is_sole_voter) {
+        if is_from_leader && self.yields_to(message) {
             let violation = Violation::Diverged { other: Some(peer), commit: self.commit_index() };
             self.transition(Transition::Halt(violation));
             return self.step_halted(message);
@@ -115,16 +123,23 @@ impl RaftCore {
         self.state.report(Violation::Forked { peer });
     }
 
-    /// Whether `leader`, which leads another history, halts this member.
-    fn yields_to(&self, leader: NodeId, is_sole_voter: bool) -> bool {
+    /// Whether the sender of `message`, which leads another history, halts this member.
+    fn yields_to(&self, message: &Message) -> bool {
         let state = &self.state;
+        let leader = message.from;
 
-        // A founder's old disk can elect itself, although the cluster has grown since.
-        let is_outdated = is_sole_voter && state.conf.voters.iter().any(|voter| *voter != leader);
+        let is_outdated = self.is_from_outdated_sole_voter(message);
         // After a forced start, the former members may still run. Their removal is committed, but
         // may not be applied yet.
         let may_be_removed =
             state.removed.contains(&leader) || state.log.has_committed_conf_change();
         !self.has_live_leader_besides(leader) && !is_outdated && !may_be_removed
+    }
+
+    /// Whether the sender is a sole voter, while this member knows other voters. A founder's old
+    /// disk can elect itself, although the cluster has grown since.
+    fn is_from_outdated_sole_voter(&self, message: &Message) -> bool {
+        message.provenance.is_some_and(|provenance| provenance.is_sole_voter)
+            && self.state.conf.voters.iter().any(|voter| *voter != message.from)
     }
 }
