@@ -189,6 +189,7 @@ async fn serve(
 
     // While the server starts, its ports already respond to probes and to other members.
     let policy = HostPolicy::new(&config.cors, &config.host_whitelist);
+    let policy = policy.advertising(&config.advertise_client_urls);
     let Ports { clients, probes, peers, .. } = &ports;
     let empty = empty_member(&server_config, &env);
     let waits = Signal::new(None);

@@ -51,8 +51,10 @@ pub(crate) async fn streams() -> Result<()> {
 
 /// Behind the manual's nginx configuration, only pages from the proxy's own origin are served.
 pub(crate) fn origins() -> Result<()> {
-    let cluster = Cluster::start(&settings::server(), 1, &[])?;
     let manual = std::fs::read_to_string("docs/reference/tls.md")?;
+    let cors = "--cors=https://db.example:8443";
+    ensure!(manual.contains(cors), "the manual should pass {cors}");
+    let cluster = Cluster::start(&settings::server(), 1, &[cors])?;
     let recipe = manual.split("```nginx").nth(1).and_then(|rest| rest.split("```").next());
     let recipe = recipe.expect("the manual should have an nginx configuration");
     let location = recipe.replace("http://127.0.0.1:2379", &cluster.members[0].client_url);
@@ -60,10 +62,10 @@ pub(crate) fn origins() -> Result<()> {
     let directives = format!("server {{ listen ADDRESS; {location} }}");
     let nginx = Nginx::start(&settings::tool("DETCD_NGINX")?, &directives)?;
 
-    // The origin has the scheme `https` if the proxy terminates TLS.
+    // A page with the proxy's name but without TLS may be the result of DNS rebinding.
     for (origin, is_allowed) in [
         (None, true),
-        (Some("http://db.example:8443"), true),
+        (Some("http://db.example:8443"), false),
         (Some("https://db.example:8443"), true),
         (Some("https://db.example"), false),
         (Some("https://evil.example:8443"), false),

@@ -2,7 +2,8 @@
 
 use crate::security::client::{Client, base64};
 use crate::security::members::start;
-use harness::http::Request;
+use futures::future::join_all;
+use harness::http::{Connection, Request};
 use serde_json::json;
 
 /// Sends an HTTP/1.1 request with this `Host` header, and returns the status of the response.
@@ -53,7 +54,7 @@ async fn unlisted_host_is_rejected_on_every_route_of_every_port() {
 
 #[tokio::test]
 async fn cross_origin_json_requests_are_rejected_by_default() {
-    let cluster = start(1, &[]);
+    let cluster = start(1, &["--host-whitelist=db.example,127.0.0.1"]);
     let url = &cluster.endpoints()[0];
     let client = Client::new(url);
     client.put("k", "v").await;
@@ -77,6 +78,50 @@ async fn cross_origin_json_requests_are_rejected_by_default() {
     for origin in ["http://db.example", "https://db.example", "https://DB.example:443"] {
         assert_eq!(send("POST", "/v3/kv/range", origin).status, 200, "{origin}");
     }
+}
+
+/// A page whose name resolves to the member sends matching `Host` and `Origin` headers.
+#[tokio::test]
+async fn page_with_an_unknown_name_cannot_use_a_plaintext_port() {
+    let advertised = "--advertise-client-urls=http://db.example:1";
+    let cluster = start(1, &[advertised, "--cors=http://proxy.example:8080"]);
+    let url = &cluster.endpoints()[0];
+    let client = Client::new(url);
+    client.put("k", "v").await;
+
+    let statuses = |host: &str, path: &str| {
+        let from_page =
+            |request: Request| request.host(host).header("origin", &format!("http://{host}"));
+        let post = from_page(Request::post(url, path)).body(r#"{"key":"aw=="}"#);
+        let upgrade = from_page(Request::get(url, "/v3/watch"))
+            .header("connection", "upgrade")
+            .header("upgrade", "websocket")
+            .header("sec-websocket-version", "13")
+            .header("sec-websocket-key", "AAAAAAAAAAAAAAAAAAAAAA==");
+        [post, upgrade].map(|request| async move {
+            let mut connection = Connection::open(url).await.unwrap();
+            connection.send(&request).await.unwrap().status
+        })
+    };
+
+    for host in
+        ["evil.example:2379", "localhost.evil.example", "127.0.0.1.example", "proxy.example"]
+    {
+        for path in ["/v3/kv/range", "/v3/kv/deleterange", "/v3beta/kv/deleterange"] {
+            assert_eq!(join_all(statuses(host, path)).await, [403, 403], "{host} {path}");
+        }
+    }
+    assert!(client.ok("Range", json!({"key": base64("k")})).await["kvs"].is_array());
+
+    for host in ["10.0.0.1:1", "[::1]:1", "localhost:1", "DB.example:2", "proxy.example:8080"] {
+        assert_eq!(join_all(statuses(host, "/v3/kv/range")).await, [200, 101], "{host}");
+    }
+
+    // Programs send no `Origin`, and may use any name.
+    assert_eq!(
+        status(url, "any.example", "POST /v3/kv/range", "text/plain", r#"{"key":"aw=="}"#).await,
+        200
+    );
 }
 
 #[test]

@@ -22,6 +22,8 @@ pub struct HostPolicy {
     origins: Vec<String>,
     /// The host names of this server; empty allows all.
     hosts: Vec<String>,
+    /// The host names in `--advertise-client-urls`.
+    advertised: Vec<String>,
 }
 
 impl HostPolicy {
@@ -32,7 +34,17 @@ impl HostPolicy {
             Origins::Listed(urls) => urls.iter().map(origin).collect(),
         };
         let allows_all_origins = *origins == Origins::All;
-        HostPolicy { allows_all_origins, origins: listed, hosts: hosts.to_vec() }
+        HostPolicy {
+            allows_all_origins,
+            origins: listed,
+            hosts: hosts.to_vec(),
+            advertised: Vec::new(),
+        }
+    }
+
+    /// Adds the URLs that this member advertises to clients.
+    pub fn advertising(self, urls: &[Url]) -> HostPolicy {
+        HostPolicy { advertised: urls.iter().map(|url| url.host.clone()).collect(), ..self }
     }
 
     /// Returns an error message if the request's host name is not allowed. The name could belong to
@@ -52,8 +64,7 @@ impl HostPolicy {
     /// Like `rejection`, for the peer and metrics ports. It also allows `localhost` and IP
     /// addresses, which probes use, and which DNS rebinding cannot produce.
     pub(crate) fn rejection_by_name<B>(&self, request: &Request<B>) -> Option<String> {
-        let host = host(request);
-        if host == "localhost" || host.parse::<IpAddr>().is_ok() {
+        if is_fixed(host(request)) {
             return None;
         }
         self.rejection(request)
@@ -61,12 +72,32 @@ impl HostPolicy {
 
     /// Returns an error if the request comes from a web page on another origin that `--cors` does
     /// not allow. The scheme is not compared, because a proxy may add or remove TLS.
-    pub(crate) fn origin_rejection<B>(&self, request: &Request<B>) -> Option<Status> {
+    ///
+    /// Without TLS, a matching `Host` does not prove that the page belongs to this server, because
+    /// anyone can make a name resolve to it (DNS rebinding).
+    pub(crate) fn origin_rejection<B>(
+        &self,
+        request: &Request<B>,
+        is_secure: bool,
+    ) -> Option<Status> {
         let from = request.headers().get(ORIGIN)?;
-        if self.allows_all_origins || self.lists(from) || is_origin_of(from, authority(request)) {
+        if self.allows_all_origins || self.lists(from) {
             return None;
         }
-        Some(Status::permission_denied("detcd: the request origin is not allowed by --cors"))
+        if !is_origin_of(from, authority(request)) {
+            let text = "detcd: the request origin is not allowed by --cors";
+            return Some(Status::permission_denied(text));
+        }
+
+        let host = host(request);
+        let mut known = self.advertised.iter().chain(&self.hosts);
+        if is_secure || is_fixed(host) || known.any(|name| name.eq_ignore_ascii_case(host)) {
+            return None;
+        }
+        Some(Status::permission_denied(
+            "detcd: without TLS, the request origin must be an IP address, localhost or an \
+             advertised host, or be allowed by --cors",
+        ))
     }
 
     /// Whether the cookies of an HTTP/1 request may authenticate it: it has no origin, this
@@ -101,6 +132,11 @@ impl HostPolicy {
         headers.insert(ACCESS_CONTROL_ALLOW_METHODS, METHODS);
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
     }
+}
+
+/// Whether `host` is one that no web site can point at this server.
+fn is_fixed(host: &str) -> bool {
+    host == "localhost" || host.parse::<IpAddr>().is_ok()
 }
 
 /// An origin as browsers send it: without the default port of its scheme.
@@ -198,7 +234,7 @@ mod tests {
         let is_allowed = |origin| {
             let request =
                 Request::post("https://c.example:2379/v3/kv/put").header("origin", origin);
-            policy().origin_rejection(&request.body(()).unwrap()).is_none()
+            policy().origin_rejection(&request.body(()).unwrap(), true).is_none()
         };
         assert!(is_allowed("https://c.example:2379") && is_allowed("http://c.example:2379"));
         assert!(!is_allowed("https://c.example") && !is_allowed("null"));

@@ -319,7 +319,7 @@ impl HttpListener {
         // would hide only the response.
         if let Some((_, gateway)) = json_api
             && gateway.method_at(request.uri().path()).is_some()
-            && let Some(rejection) = policy.origin_rejection(&request)
+            && let Some(rejection) = policy.origin_rejection(&request, is_secure)
         {
             return error_response(&rejection);
         }

@@ -80,7 +80,7 @@ fn rejection<B>(client: &Client, request: &Request<B>) -> Option<Response<Body>>
         return Some(plain::misdirected(text));
     }
 
-    policy.origin_rejection(request).as_ref().map(error_response)
+    policy.origin_rejection(request, client.is_secure).as_ref().map(error_response)
 }
 
 /// Converts the handshake to the equivalent POST request, with its token in a header.
