@@ -117,6 +117,23 @@ async fn tls_files_may_start_with_a_byte_order_mark() {
     }
 }
 
+#[tokio::test]
+async fn text_outside_the_blocks_does_not_stop_a_member() {
+    let files = Files::new();
+    let flags = [files.client_port_flags(), vec![files.flag("client-crl-file", "crl")]].concat();
+    files.write("crl", pem_crl(&files, 3));
+    for name in ["ca.crt", "server.crt", "server.key", "crl"] {
+        let blocks = fs::read_to_string(files.path(name)).unwrap();
+        let before = "subject=CN=BACKEND CERTIFICATE AUTHORITY\n=== BEGIN ROOT CERTIFICATE ===";
+        files.write(name, format!("{before}\n{blocks}issuer=CN=F\u{151} FRONTEND KEY"));
+    }
+
+    let cluster = start_with_client_tls(1, &flags);
+    let address = address_of(&cluster.members[0].client_url);
+    assert!(files.client_with_serial(2, "alice").is_served(&address).await);
+    assert!(!files.client_with_serial(3, "bob").is_served(&address).await);
+}
+
 #[test]
 fn oversized_key_material_is_rejected() {
     let files = Files::new();

@@ -12,8 +12,13 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 /// The size limit of a certificate, key or CRL file.
 pub const FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// How the labels of certificates, CRLs and keys end.
-const LABEL_ENDINGS: [&str; 3] = ["CERTIFICATE", "CRL", "KEY"];
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+/// Two dashes, if they are decoded as UTF-16.
+const GARBLED_DASHES: &str = "\u{2d2d}";
+/// A last line with more non-ASCII bytes than this is not a name or a comment.
+const NON_ASCII_BYTES_MAX: usize = 256;
+/// A block's lines have 64 letters, and no word in a name or a comment has half as many.
+const CONTENTS_LETTERS_MIN: usize = 32;
 
 /// A part of a PEM file that cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -108,15 +113,21 @@ pub(super) fn blocks(file: &[u8]) -> Result<Vec<Block<'_>>, PemError> {
     let mut open: Option<Block<'_>> = None;
     let mut line = 1;
 
-    for text in file.split_inclusive(|byte| b"\r\n".contains(byte)) {
+    let mut lines = file.split_inclusive(|byte| b"\r\n".contains(byte));
+    while let Some(text) = lines.next() {
         match (&mut open, label(text, "BEGIN ")) {
             (None, Some(label)) => open = Some(Block { label, line, base64: Vec::new() }),
-            (None, None) => check_skipped(text).map_err(|problem| PemError { line, problem })?,
+            (None, None) if text.trim_ascii().is_empty() => {}
+            (None, None) => {
+                let next = lines.clone().find(|next| !next.trim_ascii().is_empty());
+                let checked = check_skipped(text, next.unwrap_or_default());
+                checked.map_err(|problem| PemError { line, problem })?;
+            }
             (Some(block), Some(_)) => return Err(block.error(Problem::Incomplete)),
             (Some(block), None) if label(text, "END ") == Some(block.label) => {
                 blocks.extend(open.take());
             }
-            (Some(_), None) if resembles_boundary(text) => {
+            (Some(_), None) if contains(text, "--BEGIN") || contains(text, "--END") => {
                 return Err(PemError { line, problem: Problem::Boundary });
             }
             (Some(block), None) => block.base64.extend(text.trim_ascii()),
@@ -137,51 +148,60 @@ fn label<'a>(line: &'a [u8], keyword: &str) -> Option<&'a str> {
     (!label.contains("--")).then_some(label)
 }
 
-/// Checks a line outside any block, including its line break.
-fn check_skipped(line: &[u8]) -> Result<(), Problem> {
+/// Checks a line outside any block, including its line break. `next` is the next nonblank line.
+fn check_skipped(line: &[u8], next: &[u8]) -> Result<(), Problem> {
+    let is_unterminated = !line.ends_with(b"\n") && !line.ends_with(b"\r");
     // NUL bytes occur in DER and UTF-16. If the file starts as UTF-16, an appended file in another
     // encoding is decoded as one long line of unrelated characters.
-    let is_unterminated = !line.ends_with(b"\n") && !line.ends_with(b"\r");
     let is_binary = line.iter().any(|byte| *byte < b'\t');
-    if is_binary || (is_unterminated && !line.is_ascii()) {
+    let is_garbled = line.iter().filter(|byte| !byte.is_ascii()).count() > NON_ASCII_BYTES_MAX;
+    if is_binary || (is_unterminated && (is_garbled || contains(line, GARBLED_DASHES))) {
         return Err(Problem::NotText);
     }
 
-    if resembles_boundary(line) && !is_comment(line) {
-        let has_mark = line.starts_with("\u{feff}".as_bytes());
+    // However a boundary is damaged, the block's contents follow it. Text alone hides nothing.
+    let has_keyword = contains(&line.to_ascii_uppercase(), "BEGIN");
+    let hides_block = has_keyword && (has_contents(line) || has_contents(next));
+    if starts_as_boundary(line) || (hides_block && !is_comment(line)) {
+        let has_mark = line.starts_with(BYTE_ORDER_MARK);
         return Err(if has_mark { Problem::ByteOrderMark } else { Problem::Boundary });
     }
 
-    // The file may end within the dashes of a boundary.
-    if is_unterminated && line.starts_with(b"-") { Err(Problem::NotText) } else { Ok(()) }
+    // The file may end within a boundary.
+    let is_cut_off = is_unterminated && b"-----BEGIN".starts_with(line);
+    if is_cut_off { Err(Problem::NotText) } else { Ok(()) }
 }
 
 /// Whether a line is a comment, which may be a commented-out boundary. A boundary that follows
 /// other text belongs to a block that was appended to a comment without a line break.
 fn is_comment(line: &[u8]) -> bool {
+    let line = line.trim_ascii();
     let starts_with_dash = line.iter().find(|byte| !b"# \t".contains(byte)) == Some(&b'-');
-    line.starts_with(b"#") && (starts_with_dash || !line.trim_ascii_end().ends_with(b"-----"))
+    line.starts_with(b"#") && (starts_with_dash || !line.ends_with(b"-----"))
 }
 
-fn resembles_boundary(line: &[u8]) -> bool {
-    let contains = |word: &str| line.windows(word.len()).any(|part| part == word.as_bytes());
-    let has_keyword = contains("BEGIN ") || contains("END ");
-    let contains_in_any_case = |word: &str| {
-        line.windows(word.len()).any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
-    };
-    let has_boundary_in_any_case = ["--BEGIN", "--END"].into_iter().any(contains_in_any_case)
-        && LABEL_ENDINGS.into_iter().any(contains_in_any_case);
-    has_boundary_in_any_case
-        || contains("--BEGIN")
-        || contains("--END")
-        || (has_keyword && LABEL_ENDINGS.into_iter().any(contains))
+fn starts_as_boundary(line: &[u8]) -> bool {
+    let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line).trim_ascii_start();
+    line.starts_with(b"-----BEGIN") || line.starts_with(b"-----END")
+}
+
+/// Whether a line has the Base64 of a certificate, key or CRL, all of which start with `M`.
+fn has_contents(line: &[u8]) -> bool {
+    let mut words = line.split(|byte| !byte.is_ascii_alphanumeric() && !b"+/".contains(byte));
+    words.any(|word| word.starts_with(b"M") && word.len() >= CONTENTS_LETTERS_MIN)
+}
+
+fn contains(line: &[u8], word: &str) -> bool {
+    line.windows(word.len()).any(|part| part == word.as_bytes())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const BLOCK: &str = "-----BEGIN X509 CRL-----\nYWJj\n-----END X509 CRL-----\n";
+    const BLOCK: &str =
+        "-----BEGIN X509 CRL-----\nMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAw\n-----END X509 CRL-----\n";
+    const DECODED: [u8; 24] = [b'0'; 24];
 
     fn contents(file: &str) -> Result<Vec<Vec<u8>>, PemError> {
         blocks(file.as_bytes())?.iter().map(Block::der).collect()
@@ -193,7 +213,38 @@ mod tests {
         let file = format!("F\u{151} CA\n------\n{BLOCK}\n{commented_out}{BLOCK}the end");
 
         for line_break in ["\n", "\r\n", "\r", " \n"] {
-            assert_eq!(contents(&file.replace('\n', line_break)).unwrap(), [b"abc", b"abc"]);
+            assert_eq!(contents(&file.replace('\n', line_break)).unwrap(), [DECODED; 2]);
+        }
+    }
+
+    #[test]
+    fn text_that_resembles_a_boundary_is_skipped() {
+        for text in [
+            "subject=CN=BACKEND CERTIFICATE AUTHORITY",
+            "issuer=CN=BEGIN CERTIFICATE",
+            "friendlyName: FRONT--END KEY",
+            "===== BEGIN ROOT CERTIFICATE =====",
+            "-----Begin of our CRLs-----",
+            "Paste the lines from -----BEGIN X509 CRL----- to -----END X509 CRL-----",
+            "  # -----END X509 CRL-----",
+            "# F\u{151} CA",
+            "--------",
+        ] {
+            let file = format!("{text}\n{BLOCK}{text}\n{BLOCK}{text}");
+            assert_eq!(contents(&file).unwrap(), [DECODED; 2], "{text}");
+        }
+    }
+
+    #[test]
+    fn block_with_two_damaged_boundaries_is_an_error() {
+        for damaged in [
+            BLOCK.replace("-----", ""),
+            BLOCK.replace("-----", "\u{2014}\u{2013}"),
+            BLOCK.replace("-----", "\u{2014}").replace('\n', " "),
+            BLOCK.replace("BEGIN", "begin").replace("END", "end").replace('\n', "\r\n"),
+            BLOCK.lines().map(|line| format!("> {line}\n")).collect(),
+        ] {
+            assert_eq!(contents(&format!("{BLOCK}{damaged}")).unwrap_err().line, 4, "{damaged}");
         }
     }
 
