@@ -87,6 +87,14 @@ impl Ca {
         Pair { cert, key: key.serialize_pem() }
     }
 
+    /// An intermediate CA for a key whose private half is unknown, in PEM.
+    pub(crate) fn sign_intermediate(&self, name: &str, key: &impl rcgen::PublicKeyData) -> String {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.signed_by(key, &self.0).unwrap().pem()
+    }
+
     /// A revocation list with these serial numbers, in DER.
     pub(crate) fn revoke(&self, serials: &[u64]) -> Vec<u8> {
         let day = date_time_ymd(2020, 1, 1);

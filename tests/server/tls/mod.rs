@@ -9,6 +9,7 @@ mod fuzz_input;
 mod fuzzed;
 mod identity;
 mod issuer;
+mod leaked_keys;
 mod listeners;
 mod members;
 mod mutator;

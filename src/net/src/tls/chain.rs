@@ -243,6 +243,8 @@ fn explain(error: VerifyError, now: u64) -> ChainError {
         {
             ChainError::NotCurrent(date)
         }
+        // No trust settings are configured, so this comes only from AWS-LC's list of blocked keys.
+        ffi::X509_V_ERR_CERT_REJECTED => ChainError::LeakedKey(name()),
         ffi::X509_V_ERR_INVALID_CA => ChainError::NotCa(name()),
         ffi::X509_V_ERR_INVALID_EXTENSION => ChainError::InvalidExtension(name()),
         ffi::X509_V_ERR_PATH_LENGTH_EXCEEDED => ChainError::PathTooLong(name()),

@@ -145,6 +145,8 @@ pub(crate) enum ChainError {
          SHA-256, and with a 32-byte salt if it uses RSA-PSS"
     )]
     UnsupportedSignature(String),
+    #[error("{0} has a key that is known to have leaked (RUSTSEC-2026-0382): use another CA")]
+    LeakedKey(String),
     /// Any other error from AWS-LC, in its own words.
     #[error("{certificate} is invalid ({reason}): reissue it")]
     Other { certificate: String, reason: String },
