@@ -4,6 +4,7 @@ mod ca;
 mod chains;
 mod dates;
 mod differential;
+mod established;
 mod files;
 mod fuzz_input;
 mod fuzzed;

@@ -22,8 +22,8 @@ use detcd_env::{Clock, Env, ProcessSignals, RealClock, RealDisk, Resolver, Syste
 use detcd_env::{Signal, descriptors, platform, wakeups};
 use detcd_jwt::Jwt;
 use detcd_net::Listen;
-use detcd_net::tls::monitor::{FileStatus, TlsFile};
-use detcd_net::tls::{self, Listener, SocketOptions, monitor};
+use detcd_net::tls::monitor::{FileStatus, Monitor};
+use detcd_net::tls::{self, Listener, SocketOptions};
 use detcd_proto::HttpService;
 use detcd_rpc::http::Threads;
 use detcd_server::{
@@ -93,7 +93,7 @@ struct System {
     version: &'static str,
     clock: Arc<dyn Clock>,
     /// The certificate files whose expiry is monitored once the server has started.
-    certificates: Mutex<Vec<TlsFile>>,
+    certificates: Mutex<Monitor>,
     /// This and `client_command` need file I/O, so they are computed before the ports open.
     shares_ca: Mutex<Option<bool>>,
     client_command: String,
@@ -157,7 +157,7 @@ impl Host for System {
     fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, HostError>> {
         Box::pin(async {
             let tls = tls::Ports::open(config, self.clock.clone())?;
-            *self.certificates.lock() = tls.files;
+            *self.certificates.lock() = tls.monitor;
 
             // The daemon warns if the peer CAs also accept client certificates, or if that is
             // unknown (`None`). The files were just read, so an error means that one is being
@@ -217,8 +217,8 @@ impl Host for System {
         }
 
         watch_directories(server, self.directories.clone());
-        let files = std::mem::take(&mut *self.certificates.lock());
-        watch_certificates(server, files);
+        let monitor = std::mem::take(&mut *self.certificates.lock());
+        watch_certificates(server, monitor);
         peer_http_service(server.peer_service())
     }
 
@@ -290,8 +290,8 @@ fn watch_directories(server: &Server, shared: Arc<Signal<Option<Arc<Directories>
     });
 }
 
-/// Spawns the task that exports the metrics of the TLS files, and warns before certificates expire.
-fn watch_certificates(server: &Server, files: Vec<TlsFile>) {
+/// Spawns the task that follows changes to the TLS files, and exports their metrics.
+fn watch_certificates(server: &Server, monitor: Monitor) {
     let handle = server.handle();
     tokio::spawn(async move {
         let ends = &handle.metrics.certificate_expiry_timestamp_seconds;
@@ -302,7 +302,7 @@ fn watch_certificates(server: &Server, files: Vec<TlsFile>) {
                 ends.with_label_values(&[file.flag]).set(end);
             }
         };
-        monitor::watch(files, export, &*handle.clock).await;
+        monitor.run(export, &*handle.clock).await;
     });
 }
 

@@ -65,6 +65,7 @@ impl Roots {
     }
 
     /// Verifies `leaf` using the intermediates sent with it. `now` is a Unix timestamp in seconds.
+    /// Returns the root at which the chain ends.
     ///
     /// # Errors
     /// If no chain is valid, returns the first error that is more specific than `UnknownIssuer`.
@@ -74,11 +75,11 @@ impl Roots {
         intermediates: &[Certificate],
         usage: Usage,
         now: u64,
-    ) -> Result<(), ChainError> {
+    ) -> Result<&Certificate, ChainError> {
         // Some deployments use one certificate for everything and add it to the trusted CA file.
-        if self.0.contains(leaf) {
+        if let Some(root) = self.all().find(|root| *root == leaf) {
             check_dates_and_extensions(leaf, now)?;
-            return profile::check_chain(std::slice::from_ref(leaf), usage);
+            return profile::check_chain(std::slice::from_ref(leaf), usage).map(|()| root);
         }
 
         let sent = [leaf].into_iter().chain(intermediates);
@@ -94,7 +95,7 @@ impl Roots {
         for (first, root) in attempts.take(roots.len() + RETRIES_MAX) {
             let chain = find_chain(leaf, intermediates, first, root, now);
             match chain.and_then(|chain| profile::check_chain(&chain, usage)) {
-                Ok(()) => return Ok(()),
+                Ok(()) => return Ok(root),
                 Err(error) if matches!(reported, ChainError::UnknownIssuer) => reported = error,
                 Err(_) => {}
             }

@@ -8,6 +8,7 @@ use crate::tls::certificate::{self, Certificate, Hosts, Usage};
 use crate::tls::chain::{INTERMEDIATES_MAX, Roots};
 use crate::tls::error::{ChainError, ContentError, TlsError};
 use crate::tls::reloaded::Reloadable;
+use crate::tls::removed_cas::InboundAnchors;
 use crate::tls::validity::Validity;
 use crate::tls::{provider, signature};
 use detcd_config::PortTls;
@@ -111,6 +112,16 @@ pub struct CertificatePolicy {
     allowed_names: Vec<String>,
     /// An entry such as `*.example.org` allows only certificates with that same wildcard.
     allowed_hostnames: Vec<String>,
+    /// The CAs on which the port's established inbound connections rely.
+    pub(super) inbound: InboundAnchors,
+}
+
+/// A remote certificate that has passed the checks.
+#[derive(Debug)]
+pub(crate) struct Verified {
+    pub(super) leaf: Certificate,
+    /// The trusted CA at which its chain ends.
+    pub(super) ca: Certificate,
 }
 
 impl CertificatePolicy {
@@ -154,6 +165,7 @@ impl CertificatePolicy {
             revoked,
             allowed_names: settings.allowed_names.clone(),
             allowed_hostnames: settings.allowed_hostnames.clone(),
+            inbound: InboundAnchors::default(),
         })
     }
 
@@ -201,26 +213,26 @@ impl CertificatePolicy {
         }
     }
 
-    /// Runs the checks common to client and server certificates. Returns the parsed `leaf`.
-    fn check(
+    /// Runs the checks common to client and server certificates.
+    pub(super) fn check(
         &self,
         trusted: &TrustedCas,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         usage: Usage,
         now: UnixTime,
-    ) -> Result<Certificate, Error> {
+    ) -> Result<Verified, Error> {
         let leaf = Certificate::parse(leaf).map_err(|_| CertificateError::BadEncoding)?;
         let intermediates: Result<Vec<_>, _> =
             intermediates.iter().take(INTERMEDIATES_MAX).map(Certificate::parse).collect();
         let intermediates = intermediates.map_err(|_| CertificateError::BadEncoding)?;
 
-        match trusted.roots.verify(&leaf, &intermediates, usage, now.as_secs()) {
-            Ok(()) => {}
+        let ca = match trusted.roots.verify(&leaf, &intermediates, usage, now.as_secs()) {
+            Ok(ca) => ca.clone(),
             Err(ChainError::UnknownIssuer) => return Err(CertificateError::UnknownIssuer.into()),
             Err(ChainError::NotCurrent(error)) => return Err(error.to_rustls(now).into()),
             Err(error) => return Err(rejection(error)),
-        }
+        };
 
         if let Some(revoked) = &self.revoked {
             let serials = revoked.current();
@@ -231,7 +243,7 @@ impl CertificatePolicy {
         }
 
         self.check_allowed_names(&leaf)?;
-        Ok(leaf)
+        Ok(Verified { leaf, ca })
     }
 
     /// Checks a certificate against both lists of allowed names. An empty list allows any name.
@@ -287,7 +299,7 @@ pub(crate) struct ClientChecks {
     checks: Arc<CertificatePolicy>,
     subjects: Vec<DistinguishedName>,
     requires_usable_crl: bool,
-    verified: Mutex<Option<Certificate>>,
+    verified: Mutex<Option<Verified>>,
 }
 
 impl ClientChecks {
@@ -303,7 +315,7 @@ impl ClientChecks {
 
     /// The client's certificate, once it has passed the checks. It identifies the client only after
     /// the handshake has completed, which proves that the client has the private key.
-    pub(crate) fn take_verified(&self) -> Option<Certificate> {
+    pub(crate) fn take_verified(&self) -> Option<Verified> {
         self.verified.lock().expect("lock poisoned").take()
     }
 }
@@ -331,8 +343,8 @@ impl ClientCertVerifier for ClientChecks {
         let Some(trusted) = self.checks.trusted()? else {
             return Err(CertificateError::UnknownIssuer.into());
         };
-        let leaf = self.checks.check(&trusted, certificate, others, Usage::Client, now)?;
-        *self.verified.lock().expect("lock poisoned") = Some(leaf);
+        let verified = self.checks.check(&trusted, certificate, others, Usage::Client, now)?;
+        *self.verified.lock().expect("lock poisoned") = Some(verified);
         Ok(ClientCertVerified::assertion())
     }
 
@@ -370,7 +382,7 @@ impl ServerCertVerifier for CertificatePolicy {
     ) -> Result<ServerCertVerified, Error> {
         // With `--peer-auto-tls` there are no CAs, and any server is accepted.
         let Some(trusted) = self.trusted()? else { return Ok(ServerCertVerified::assertion()) };
-        let certificate = self.check(&trusted, certificate, others, Usage::Server, now)?;
+        let certificate = self.check(&trusted, certificate, others, Usage::Server, now)?.leaf;
         if !certificate.is_valid_for(&name.to_str()) {
             let Hosts { addresses, names: mut presented } = certificate.hosts();
             presented.extend(addresses.iter().map(ToString::to_string));

@@ -1,15 +1,19 @@
 //! Dials peer connections.
 
 use crate::connect::{Connect, MEMBER_WINDOW, with_window};
+use crate::listen;
 use crate::route::Route;
+use crate::tls::certificate::Usage;
 use crate::tls::checks::CertificatePolicy;
 use crate::tls::error::TlsError;
 use crate::tls::identity::Identity;
 use crate::tls::provider;
 use crate::tls::reloader::Reloader;
+use crate::tls::removed_cas::Anchor;
+use crate::tls::revocable::Revocable;
 use crate::tls::server::{is_tls_error, reason};
 use crate::tls::sockets::SocketOptions;
-use crate::tls::stream::Stream;
+use crate::tls::stream::{Socket, Stream};
 use detcd_config::url::{Scheme, Url};
 use detcd_config::{PortTls, Tls};
 use detcd_env::locks::{Mutex, MutexGuard};
@@ -23,14 +27,14 @@ use hyper_util::rt::TokioIo;
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::client::Resumption;
-use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
+use tokio_rustls::{TlsConnector, TlsStream};
 use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint};
 
@@ -41,6 +45,8 @@ const FAILURE_AGE_MAX: Duration = Duration::from_secs(10);
 /// The maximum backoff before retrying a failed route, which bounds how long a replaced certificate
 /// takes to come into effect.
 const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// How long `accepts_new_connection` waits for a response.
+const NEW_CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first byte of a TLS alert. An HTTP/2 server's first frame starts with a zero byte instead.
 const ALERT: u8 = 21;
 /// The diagnosis when a peer closes TLS cleanly without sending any data, which is how
@@ -51,11 +57,32 @@ const CLOSED_AFTER_HANDSHAKE: &str = "the server closed the connection: this mem
 /// Dials peers over any supported URL scheme.
 pub struct MemberDialer {
     tls: TlsConnector,
+    checks: Arc<CertificatePolicy>,
     reloader: Arc<Reloader>,
     options: SocketOptions,
     window_bytes: u32,
     clock: Arc<dyn Clock>,
     failures: Failures,
+    uses: Uses,
+}
+
+/// The routes that have a connection with an anchor, or are being dialed.
+type Uses = Arc<Mutex<BTreeMap<Route, RouteUse>>>;
+
+struct RouteUse {
+    /// One for each connection.
+    anchors: Vec<Weak<Anchor>>,
+    /// Until then, the route counts as in use without a connection, because its peer may be
+    /// reachable only over an inbound connection.
+    dialed_until: MonotonicTime,
+}
+
+/// Forgets closed connections, and routes that are no longer dialed.
+fn prune(uses: &mut BTreeMap<Route, RouteUse>, now: MonotonicTime) {
+    uses.retain(|_, route| {
+        route.anchors.retain(|anchor| anchor.upgrade().is_some_and(|one| !one.is_withdrawn()));
+        !route.anchors.is_empty() || now < route.dialed_until
+    });
 }
 
 /// The last failure of each route whose server accepts connections but is otherwise unusable.
@@ -83,7 +110,7 @@ impl MemberDialer {
         let builder = ClientConfig::builder_with_provider(provider::for_settings(all));
         let builder = builder.with_protocol_versions(&provider::versions(all));
         let builder = builder.map_err(TlsError::Versions)?;
-        let builder = builder.dangerous().with_custom_certificate_verifier(checks);
+        let builder = builder.dangerous().with_custom_certificate_verifier(checks.clone());
         let mut config = match identity {
             Some(identity) => builder.with_client_cert_resolver(identity),
             None => builder.with_no_client_auth(),
@@ -93,17 +120,33 @@ impl MemberDialer {
         let tls = TlsConnector::from(Arc::new(config));
         Ok(MemberDialer {
             tls,
+            checks,
             reloader,
             options: SocketOptions::default(),
             window_bytes: MEMBER_WINDOW,
             clock,
             failures: Arc::default(),
+            uses: Arc::default(),
         })
     }
 
     /// Sets the socket options and the HTTP/2 stream window.
     pub(crate) fn with_options(self, options: SocketOptions, window_bytes: u32) -> MemberDialer {
         MemberDialer { options, window_bytes, ..self }
+    }
+
+    /// The routes that this member is connected over or is trying, and their connections' anchors.
+    pub(super) fn routes_in_use(&self) -> BTreeMap<Route, Vec<Arc<Anchor>>> {
+        let mut uses = self.uses.lock();
+        prune(&mut uses, self.clock.now());
+        let anchors = |route: &RouteUse| route.anchors.iter().filter_map(Weak::upgrade).collect();
+        uses.iter().map(|(route, used)| (route.clone(), anchors(used))).collect()
+    }
+
+    /// Whether both sides accept a new connection. Only a response shows that the peer did.
+    pub(super) async fn accepts_new_connection(&self, route: &Route) -> bool {
+        let page = self.clock.within(NEW_CONNECTION_TIMEOUT, self.version_page(route)).await;
+        page.flatten().is_some()
     }
 }
 
@@ -136,9 +179,11 @@ impl Connect for MemberDialer {
             options: self.options,
             timeout,
             tls: self.tls.clone(),
+            checks: self.checks.clone(),
             reloader: self.reloader.clone(),
             clock: self.clock.clone(),
             failures: self.failures.clone(),
+            uses: self.uses.clone(),
         }))
     }
 
@@ -194,7 +239,7 @@ async fn get_version(stream: Stream) -> Option<Vec<u8>> {
 
 /// The outcome of the TLS handshake, if any, on a connected socket.
 enum Opened {
-    Ready(Stream),
+    Ready(Box<dyn listen::Socket>),
     HandshakeFailed(io::Error),
 }
 
@@ -207,9 +252,11 @@ struct Connector {
     options: SocketOptions,
     timeout: Duration,
     tls: TlsConnector,
+    checks: Arc<CertificatePolicy>,
     reloader: Arc<Reloader>,
     clock: Arc<dyn Clock>,
     failures: Failures,
+    uses: Uses,
 }
 
 impl Service<Uri> for Connector {
@@ -232,7 +279,8 @@ impl Service<Uri> for Connector {
 
 impl Connector {
     /// Connects within the timeout, after waiting out the backoff of an earlier failure.
-    async fn connect(&self) -> io::Result<Stream> {
+    async fn connect(&self) -> io::Result<Box<dyn listen::Socket>> {
+        self.record_use(None);
         let retry_at = self.failures().get(&self.route).map(|failure| failure.retry_at);
         if let Some(retry_at) = retry_at {
             self.clock.sleep_until(retry_at).await;
@@ -271,10 +319,11 @@ impl Connector {
     /// route.
     async fn open(&self) -> io::Result<Opened> {
         let socket = self.options.connect(&self.route).await?;
-        let Some(name) = self.name.clone() else { return Ok(Opened::Ready(Stream::Plain(socket))) };
+        let Some(name) = self.name.clone() else { return Ok(Opened::Ready(Box::new(socket))) };
         self.reloader.reload().await;
-        Ok(match self.tls.connect(name, socket).await {
-            Ok(stream) => Opened::Ready(Stream::Secure(Box::new(stream.into()))),
+        let connected = self.tls.connect(name, socket).await;
+        Ok(match connected.and_then(|stream| self.revocable(stream.into())) {
+            Ok(stream) => Opened::Ready(Box::new(stream)),
             Err(error) => {
                 if is_tls_error(&error) {
                     self.record_failure(reason(&error));
@@ -282,6 +331,35 @@ impl Connector {
                 Opened::HandshakeFailed(error)
             }
         })
+    }
+
+    /// Makes a connection end if the peer's certificate is later revoked, or its CA is removed.
+    fn revocable(&self, stream: TlsStream<Socket>) -> io::Result<Revocable> {
+        let mut anchor = None;
+        if let Some(file) = self.checks.file()
+            && let Some([leaf, intermediates @ ..]) = stream.get_ref().1.peer_certificates()
+        {
+            // rustls does not report which CA verified the chain, so this verifies it again.
+            let now = UnixTime::now();
+            let trusted = file.current();
+            let verified = self.checks.check(&trusted, leaf, intermediates, Usage::Server, now);
+            anchor = Some(Anchor::new(verified.map_err(io::Error::other)?.ca));
+            self.record_use(anchor.as_ref());
+        }
+        Ok(Revocable::new(stream, &self.checks, anchor))
+    }
+
+    /// Records an attempt to connect, or a new connection with this `anchor`.
+    fn record_use(&self, anchor: Option<&Arc<Anchor>>) {
+        let now = self.clock.now();
+        let mut uses = self.uses.lock();
+        prune(&mut uses, now);
+
+        // This exceeds the longest pause between two attempts.
+        let dialed_until = now + FAILURE_PAUSE_MAX + 6 * self.timeout;
+        let mut anchors = uses.remove(&self.route).map(|used| used.anchors).unwrap_or_default();
+        anchors.extend(anchor.map(Arc::downgrade));
+        uses.insert(self.route.clone(), RouteUse { anchors, dialed_until });
     }
 
     fn failures(&self) -> MutexGuard<'_, BTreeMap<Route, RouteFailure>> {
@@ -303,7 +381,7 @@ impl Connector {
 /// A peer connection. With TLS 1.3, the peer verifies our certificate after our side of the
 /// handshake has completed, so a rejection arrives in place of the first response.
 pub(crate) struct MemberConnection {
-    stream: Stream,
+    stream: Box<dyn listen::Socket>,
     connector: Connector,
     has_responded: bool,
 }

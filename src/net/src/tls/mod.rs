@@ -8,7 +8,8 @@
 //! Every handshake sees the current file contents, because `reloaded` rereads files when they
 //! change. Certificates, CAs and revocation lists can therefore be rotated without a restart.
 //! Session resumption is disabled because it would skip the checks. `monitor` reports expiring
-//! certificates and failed reloads. `revocable` applies a new CRL to established connections.
+//! certificates and failed reloads. `revocable` ends an established connection if a new CRL lists
+//! its certificate, or `removed_cas` finds that its CA is no longer trusted.
 //!
 //! `provider` chooses the algorithms, and `sockets` opens all sockets.
 
@@ -30,6 +31,7 @@ mod profile;
 pub mod provider;
 pub(crate) mod reloaded;
 mod reloader;
+mod removed_cas;
 mod revocable;
 pub(crate) mod self_signed;
 pub(crate) mod server;

@@ -3,13 +3,15 @@
 use crate::tls::checks::{Serials, TrustedCas};
 use crate::tls::own_chain::OwnChain;
 use crate::tls::reloaded::Reloadable;
+use crate::tls::removed_cas::RemovedCas;
 use crate::tls::validity::Validity;
 use detcd_env::{Clock, read_in_pool};
+use futures::future::{join, join_all};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How often the files are checked. Each handshake checks them too.
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between warnings about the same certificate.
 const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Warnings begin this long before a certificate expires, but not before the last third of its
@@ -28,7 +30,7 @@ pub struct FileStatus {
 
 /// A file that is reloaded when it changes.
 #[derive(Clone)]
-pub enum TlsFile {
+pub(crate) enum TlsFile {
     /// A certificate that this member presents, and its key.
     Own(OwnChain),
     /// The trusted CAs.
@@ -86,10 +88,29 @@ fn is_due_for_renewal(validity: Validity, now: i64) -> bool {
     remaining < WARNED_SECONDS.min(lifetime / 3)
 }
 
+/// What must be monitored while the server runs.
+#[derive(Default)]
+pub struct Monitor {
+    pub(super) files: Vec<TlsFile>,
+    pub(super) removed_cas: Vec<RemovedCas>,
+}
+
+impl Monitor {
+    /// Reloads the files, calls `report` with their status, and ends connections whose CA was
+    /// removed. It never completes, unless there are no files.
+    pub async fn run(self, report: impl Fn(FileStatus), clock: &dyn Clock) {
+        if self.files.is_empty() {
+            return;
+        }
+        let removals = join_all(self.removed_cas.iter().map(|port| port.run(clock)));
+        join(watch(self.files, report, clock), removals).await;
+    }
+}
+
 /// Periodically calls `report` with the status of each file, and warns of certificates that expire
 /// soon or are outside their validity period. At startup and after each reload, it also warns if
 /// the member's own chain fails to verify. It never completes.
-pub async fn watch(files: Vec<TlsFile>, report: impl Fn(FileStatus), clock: &dyn Clock) {
+async fn watch(files: Vec<TlsFile>, report: impl Fn(FileStatus), clock: &dyn Clock) {
     let mut warned_at = vec![None; files.len()];
     let mut last_warnings = vec![None; files.len()];
     let mut verified_reloads = vec![None; files.len()];

@@ -7,9 +7,10 @@ use crate::tls::checks::CertificatePolicy;
 use crate::tls::dialer::{self, MemberDialer};
 use crate::tls::error::TlsError;
 use crate::tls::identity::Identity;
-use crate::tls::monitor::TlsFile;
+use crate::tls::monitor::{Monitor, TlsFile};
 use crate::tls::own_chain::OwnChain;
 use crate::tls::pem;
+use crate::tls::removed_cas::{Peers, RemovedCas};
 use crate::tls::self_signed::SelfSigned;
 use crate::tls::server::Server;
 use crate::tls::sockets::SocketOptions;
@@ -31,8 +32,8 @@ pub struct Ports {
     pub members: Option<Arc<Server>>,
     /// Opens connections to other members.
     pub dialer: Arc<dyn Connect>,
-    /// The files that are monitored for expiry and for failed reloads.
-    pub files: Vec<TlsFile>,
+    /// Follows changes to the files once the server runs.
+    pub monitor: Monitor,
 }
 
 impl Ports {
@@ -59,8 +60,15 @@ impl Ports {
             files.extend(checks.crl_file().cloned().map(TlsFile::Revoked));
         }
 
-        let dialer = MemberDialer::new(tls, dialing, member_checks.clone(), clock)?;
+        let dialer = MemberDialer::new(tls, dialing.clone(), member_checks.clone(), clock)?;
         let window_bytes = member_window(config.memory_limit_bytes);
+        let dialer = Arc::new(dialer.with_options(dialing_options(config), window_bytes));
+
+        let peers = Peers { dialer: dialer.clone(), identity: dialing };
+        let removed_cas = vec![
+            RemovedCas { checks: client_checks.clone(), peers: None },
+            RemovedCas { checks: member_checks.clone(), peers: Some(peers) },
+        ];
 
         // An unusable CRL closes only the client ports. Closing the peer ports would cost the
         // quorum, and closing the metrics ports would hide the alert and fail liveness probes.
@@ -69,8 +77,8 @@ impl Ports {
             clients: client_server.map(Server::requiring_usable_crl).map(Arc::new),
             probes: server(tls, &tls.clients, clients, &client_checks)?.map(Arc::new),
             members: server(tls, &tls.members, members, &member_checks)?.map(Arc::new),
-            dialer: Arc::new(dialer.with_options(dialing_options(config), window_bytes)),
-            files,
+            dialer,
+            monitor: Monitor { files, removed_cas },
         })
     }
 }

@@ -41,6 +41,16 @@ struct Current<T> {
     error: Option<TlsError>,
     /// When the current series of failed reloads began.
     failed_at: Option<MonotonicTime>,
+    loaded_at: MonotonicTime,
+    /// When the files were last found to be unchanged.
+    confirmed_at: MonotonicTime,
+}
+
+impl<T> Current<T> {
+    fn new(value: T, reloads: u64, now: MonotonicTime) -> Current<T> {
+        let value = Arc::new(value);
+        Current { value, reloads, error: None, failed_at: None, loaded_at: now, confirmed_at: now }
+    }
 }
 
 /// The metadata used to detect file changes. Times are (seconds, nanoseconds) pairs.
@@ -73,16 +83,9 @@ impl<T> Reloadable<T> {
         parse: impl Fn(&[Vec<u8>]) -> Result<T, ContentError> + Send + Sync + 'static,
     ) -> Result<Reloadable<T>, TlsError> {
         let last_stamps = Mutex::new(files.iter().map(stamp).collect());
-        let value = Arc::new(read(flag, &files, &parse)?);
-        let current = Mutex::new(Current { value, reloads: 0, error: None, failed_at: None });
-        Ok(Reloadable {
-            flag,
-            files,
-            parse: Box::new(parse),
-            last_stamps,
-            current,
-            clock: RealClock::new(),
-        })
+        let clock = RealClock::new();
+        let current = Mutex::new(Current::new(read(flag, &files, &parse)?, 0, clock.now()));
+        Ok(Reloadable { flag, files, parse: Box::new(parse), last_stamps, current, clock })
     }
 
     pub fn flag(&self) -> &'static str {
@@ -92,6 +95,15 @@ impl<T> Reloadable<T> {
     /// Returns the last successfully loaded value. Never blocks on disk I/O.
     pub fn current(&self) -> Arc<T> {
         self.lock().value.clone()
+    }
+
+    /// Returns the value if its files are valid, and were seen to stay unchanged for `period`.
+    pub(crate) fn stable_for(&self, period: Duration) -> Option<Arc<T>> {
+        let current = self.lock();
+        if current.error.is_some() || current.confirmed_at - current.loaded_at < period {
+            return None;
+        }
+        Some(current.value.clone())
     }
 
     /// The number of successful reloads.
@@ -124,6 +136,7 @@ impl<T> Reloadable<T> {
             Some(TlsError::Read { error, .. }) if error.kind() != ErrorKind::FileTooLarge
         );
         if !has_changed && !may_recover {
+            self.lock().confirmed_at = self.clock.now();
             return;
         }
 
@@ -131,8 +144,7 @@ impl<T> Reloadable<T> {
             Ok(value) => {
                 tracing::info!(files = self.flag, "reloaded a changed TLS file");
                 let reloads = self.reloads() + 1;
-                *self.lock() =
-                    Current { value: Arc::new(value), reloads, error: None, failed_at: None };
+                *self.lock() = Current::new(value, reloads, self.clock.now());
             }
             Err(error) => {
                 if has_changed {

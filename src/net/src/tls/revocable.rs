@@ -1,39 +1,58 @@
-//! Ends an inbound connection once the client's certificate is revoked.
+//! Ends a connection once the remote certificate is revoked, or its CA is no longer trusted.
 
 use crate::listen;
-use crate::tls::checks::Serials;
+use crate::tls::certificate::Certificate;
+use crate::tls::chain::INTERMEDIATES_MAX;
+use crate::tls::checks::{CertificatePolicy, Serials};
 use crate::tls::reloaded::Reloadable;
-use crate::tls::stream::Stream;
+use crate::tls::removed_cas::Anchor;
+use crate::tls::stream::{Socket, Stream};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_rustls::TlsStream;
 use tokio_rustls::rustls::{CertificateError, Error};
 
-/// A connection whose reads and writes fail while the CRL lists one of the client's certificates.
-/// An idle connection needs no wakeup, because it fails before it transfers any more data.
+/// A connection whose reads and writes fail once the CRL lists one of the remote certificates, or
+/// its anchor is withdrawn. An idle connection needs no wakeup, because it fails before it
+/// transfers any more data.
 pub(crate) struct Revocable {
     stream: Stream,
-    crl: Arc<Reloadable<Serials>>,
-    /// The serial numbers of the certificates that the client sent.
+    crl: Option<Arc<Reloadable<Serials>>>,
+    /// The serial numbers of the certificates that the remote end sent, if there is a CRL.
     serials: Serials,
+    anchor: Option<Arc<Anchor>>,
 }
 
 impl Revocable {
-    pub(crate) fn new(
-        stream: Stream,
-        crl: Arc<Reloadable<Serials>>,
-        serials: Serials,
+    /// Subjects `stream` to the CRL of `checks`, and to `anchor` if it has one.
+    pub(super) fn new(
+        stream: TlsStream<Socket>,
+        checks: &CertificatePolicy,
+        anchor: Option<Arc<Anchor>>,
     ) -> Revocable {
-        Revocable { stream, crl, serials }
+        let crl = checks.crl_file().cloned();
+        let mut serials = Serials::new();
+        if crl.is_some() {
+            // The handshake has already parsed the same certificates successfully.
+            let sent = stream.get_ref().1.peer_certificates().unwrap_or_default();
+            let chain = sent.iter().take(1 + INTERMEDIATES_MAX).flat_map(Certificate::parse);
+            serials.extend(chain.map(|certificate| certificate.serial().to_vec()));
+        }
+        Revocable { stream: Stream::Secure(Box::new(stream)), crl, serials, anchor }
     }
 
-    /// The stream, unless a certificate is revoked.
+    /// The stream, unless the connection must end.
     fn checked(self: Pin<&mut Self>) -> io::Result<Pin<&mut Stream>> {
-        let revoked = self.crl.current();
-        if self.serials.iter().any(|serial| revoked.contains(serial)) {
+        if let Some(crl) = &self.crl
+            && !self.serials.is_disjoint(&crl.current())
+        {
             return Err(io::Error::other(Error::from(CertificateError::Revoked)));
+        }
+        if self.anchor.as_ref().is_some_and(|anchor| anchor.is_withdrawn()) {
+            return Err(io::Error::other(Error::from(CertificateError::UnknownIssuer)));
         }
         Ok(Pin::new(&mut self.get_mut().stream))
     }

@@ -1,8 +1,7 @@
 //! TLS handshakes for inbound connections.
 
 use crate::listen::{self, Opened, Rejection};
-use crate::tls::certificate::{Certificate, Hosts};
-use crate::tls::chain::INTERMEDIATES_MAX;
+use crate::tls::certificate::Hosts;
 use crate::tls::checks::{CertificatePolicy, ClientChecks};
 use crate::tls::error::TlsError;
 use crate::tls::handshake_pool::HandshakePool;
@@ -25,7 +24,6 @@ use tokio_rustls::rustls::{
     AlertDescription, CertificateError, ConfigBuilder, Error, InvalidMessage, ServerConfig,
     WantsVerifier,
 };
-use tokio_rustls::server::TlsStream;
 
 /// Performs the handshakes for one kind of port.
 pub struct Server {
@@ -132,13 +130,15 @@ impl Server {
         })?;
 
         let mut names = None;
+        let mut ca = None;
         if let Some(checks) = checks {
             // rustls should already have failed a handshake without a certificate.
-            let certificate = checks.take_verified();
-            let certificate = certificate.ok_or(Error::NoCertificatesPresented.to_string())?;
-            let hosts = certificate.hosts();
+            let verified = checks.take_verified();
+            let verified = verified.ok_or(Error::NoCertificatesPresented.to_string())?;
+            let hosts = verified.leaf.hosts();
+            ca = Some(verified.ca);
             if self.attaches_client_names {
-                names = Some(certificate.name());
+                names = Some(verified.leaf.name());
             }
 
             if self.checks_address
@@ -152,20 +152,15 @@ impl Server {
                 return Err(Rejection { reason: error.to_string(), held: Some(Box::new(socket)) });
             }
         }
-        Ok(Opened { socket: self.subject_to_crl(stream), is_secure: true, names })
-    }
 
-    /// Makes an established connection fail if the port's CRL later revokes the client.
-    fn subject_to_crl(&self, stream: TlsStream<Socket>) -> Box<dyn listen::Socket> {
-        let Some(crl) = self.checks.as_ref().and_then(|checks| checks.crl_file()) else {
-            return Box::new(Stream::Secure(Box::new(stream.into())));
+        let socket: Box<dyn listen::Socket> = match &self.checks {
+            Some(checks) => {
+                let anchor = ca.map(|ca| checks.inbound.get(&ca));
+                Box::new(Revocable::new(stream.into(), checks, anchor))
+            }
+            None => Box::new(Stream::Secure(Box::new(stream.into()))),
         };
-
-        // The handshake has already parsed the same certificates successfully.
-        let sent = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let chain = sent.iter().take(1 + INTERMEDIATES_MAX).flat_map(Certificate::parse);
-        let serials = chain.map(|certificate| certificate.serial().to_vec()).collect();
-        Box::new(Revocable::new(Stream::Secure(Box::new(stream.into())), crl.clone(), serials))
+        Ok(Opened { socket, is_secure: true, names })
     }
 }
 
