@@ -67,6 +67,41 @@ fn peers(keys: &str) -> String {
 }
 
 #[test]
+fn blank_file_is_rejected_but_one_with_only_comments_is_not() {
+    let dir = Directory::new();
+    for blank in ["", "\n", " \t\r\n\n", "\u{feff}", "---\n"] {
+        dir.assert_rejected(blank, "file.yml: the configuration file is empty");
+    }
+    dir.assert_accepted("# Only defaults.\n");
+}
+
+#[test]
+fn names_and_paths_cannot_forge_a_line_in_a_startup_error() {
+    let dir = Directory::new();
+    let forged = r"a\nFORGED\e[2K";
+
+    // Both programs reject the first two. Only the server finds that it cannot use the directories.
+    fs::write(dir.0.join("a\nFORGED\x1b[2K.etcd"), "").unwrap();
+    fs::create_dir_all(dir.0.join("a\nFORGED\x1b[2K/member/snap")).unwrap();
+    fs::write(dir.0.join("a\nFORGED\x1b[2K/member/snap/db"), "etcd").unwrap();
+    let urls = "listen-client-urls: unix://c:1\nlisten-peer-urls: unix://p:1\n";
+    for keys in [
+        format!("name: \"{forged}\"\ninitial-cluster: b=http://127.0.0.1:1\nauto-join: true"),
+        format!("name: \"{forged}\"\ninitial-cluster: b=http://127.0.0.1:1"),
+        format!("name: \"{forged}\""),
+        format!("name: \"{forged}\"\ndata-dir: \"{forged}\""),
+    ] {
+        let file = format!("{urls}{keys}");
+        let server = dir.run(&mut Command::new(binary("detcd")), &file);
+        let (_, last_error) = server.stderr.split_once("detcd: ").unwrap();
+        assert!(last_error.contains("FORGED"), "{keys}: {server}");
+
+        let printed = server.combined() + &dir.check(&file).combined();
+        assert!(!printed.contains("\nFORGED") && !printed.contains('\x1b'), "{keys}: {printed}");
+    }
+}
+
+#[test]
 fn text_after_the_first_yaml_document_is_rejected_with_its_line() {
     let dir = Directory::new();
     let secure = HTTPS.to_string() + &clients("trusted-ca-file: c");

@@ -56,6 +56,11 @@ const PATH_LETTERS_MAX: usize = 200;
 enum YamlError {
     #[error(transparent)]
     Syntax(#[from] SyntaxError),
+    #[error(
+        "the configuration file is empty: restore its settings, or add a comment to it to use the \
+         defaults"
+    )]
+    Blank,
     #[error("{0} is not a map of keys to values")]
     NotAMap(String),
     #[error("{0} has the wrong type")]
@@ -87,8 +92,13 @@ pub fn to_text(contents: Vec<u8>) -> io::Result<String> {
 ///
 /// # Errors
 ///
-/// Fails if the file is not a single YAML map, exceeds a limit, or has a value of the wrong shape.
+/// Fails if the file is blank, is not a single YAML map, exceeds a limit, or has a value of the
+/// wrong shape.
 pub fn parse(text: &str) -> Result<ExplicitFlags, ConfigError> {
+    // A full disk or a failed template leaves such a file, and the defaults protect nothing.
+    if text.lines().all(|line| matches!(line.trim(), "" | "---")) {
+        return Err(YamlError::Blank.into());
+    }
     let root = tree::parse(text).map_err(YamlError::Syntax)?;
 
     let mut given = ExplicitFlags::default();
@@ -293,7 +303,7 @@ mod tests {
 
     #[test]
     fn rejects_non_map_yaml() {
-        assert_eq!(parse(""), Ok(ExplicitFlags::default()));
+        assert_eq!(parse("# Nothing.\n"), Ok(ExplicitFlags::default()));
         assert!(parse("- a\n- b\n").is_err());
         assert!(parse("name: [\n").is_err());
         assert!(parse("peer-transport-security: 3\n").is_err());

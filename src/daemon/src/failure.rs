@@ -16,11 +16,18 @@ pub(super) struct DaemonError {
     /// The level at which to log the reason.
     pub(super) level: &'static str,
     pub(super) reason: String,
+    /// Whether `reason` is meant to have several lines. In any other reason, a line break comes
+    /// from a name or a path, and could forge a log line.
+    pub(super) has_lines: bool,
 }
 
 impl DaemonError {
     pub(super) fn fatal(reason: impl Display) -> DaemonError {
-        DaemonError { code: EXIT_FAILED, level: "fatal", reason: reason.to_string() }
+        DaemonError::new(EXIT_FAILED, "fatal", reason)
+    }
+
+    fn new(code: u8, level: &'static str, reason: impl Display) -> DaemonError {
+        DaemonError { code, level, reason: reason.to_string(), has_lines: false }
     }
 }
 
@@ -38,6 +45,7 @@ impl From<StartError> for DaemonError {
             code: if is_refusal { EXIT_UNSAFE } else { EXIT_FAILED },
             level: if error.is_data_intact() { "error" } else { "fatal" },
             reason: error.to_string(),
+            has_lines: matches!(error, StartError::EtcdDataDir(_)),
         }
     }
 }
@@ -52,11 +60,7 @@ pub(super) fn after_stop(reason: StopReason) -> Result<(), DaemonError> {
         }
         StopReason::Disk(reason) => Err(DaemonError::fatal(reason)),
         // The data directory may hold the only copy of some writes, so scripts must not delete it.
-        StopReason::Failed(reason) => {
-            Err(DaemonError { code: EXIT_FAILED, level: "error", reason })
-        }
-        StopReason::Halted(reason) => {
-            Err(DaemonError { code: EXIT_UNSAFE, level: "error", reason })
-        }
+        StopReason::Failed(reason) => Err(DaemonError::new(EXIT_FAILED, "error", reason)),
+        StopReason::Halted(reason) => Err(DaemonError::new(EXIT_UNSAFE, "error", reason)),
     }
 }

@@ -16,6 +16,7 @@ pub mod system;
 
 use detcd_config::settings::{Automation, Config, ConfigError, GATES, Start};
 use detcd_config::{security_warnings, settings, url};
+use detcd_env::escape::{printable, printable_lines};
 use detcd_env::flight::line::Writer;
 use detcd_env::flight::{Observe, Recording};
 use detcd_env::recorder::Tee;
@@ -87,17 +88,17 @@ impl Exit {
         let (code, reason) = match self.0 {
             ExitReason::Printed(text) => return u8::from(host.print(&text).is_err()),
             ExitReason::Rejected(ConfigError::Usage(text)) => {
-                (2, format!("{text}\nRun 'detcd --help' for usage."))
+                (2, format!("{}\nRun 'detcd --help' for usage.", printable(&text)))
             }
-            ExitReason::Rejected(ConfigError::Invalid(text)) => (1, text),
+            ExitReason::Rejected(ConfigError::Invalid(text)) => (1, printable(&text)),
             ExitReason::Ran(logs, Ok(())) => {
                 host.flush(&logs);
                 return 0;
             }
-            ExitReason::Ran(logs, Err(DaemonError { code, level, reason })) => {
+            ExitReason::Ran(logs, Err(DaemonError { code, level, reason, has_lines })) => {
                 logs.push_last(level, &reason);
                 host.flush(&logs);
-                (code, reason)
+                (code, if has_lines { printable_lines(&reason) } else { printable(&reason) })
             }
         };
         host.print_last(&format!("detcd: {reason}"));

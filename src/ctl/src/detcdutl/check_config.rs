@@ -6,6 +6,7 @@ use clap::Args;
 use detcd_config::auth_token::AuthToken;
 use detcd_config::settings::{Config, Start, load};
 use detcd_config::{security_warnings, yaml};
+use detcd_env::escape::printable;
 use detcd_env::{Clock, RealClock, text};
 use detcd_jwt::Jwt;
 use detcd_net::tls::{check_files, shares_ca};
@@ -24,7 +25,7 @@ pub(crate) struct CheckConfig {
 pub(crate) fn run(args: &CheckConfig) -> Result<()> {
     let config = load_config(&args.flags)?;
     for warning in &config.warnings {
-        println!("warning  {warning}");
+        println!("warning  {}", printable(warning));
     }
 
     // Load the keys and certificates, as the server does at startup.
@@ -41,7 +42,7 @@ pub(crate) fn run(args: &CheckConfig) -> Result<()> {
     // Whether authentication is enabled is stored with the data, so it is unknown here.
     let warnings = security_warnings(&config, None, shares_ca(&config.tls, now)?);
     for warning in &warnings {
-        println!("open     {warning}");
+        println!("open     {}", printable(warning));
     }
     if !warnings.is_empty() {
         bail!(LocalError::InsecureSettings { count: warnings.len() });
@@ -68,8 +69,9 @@ fn load_config(flags: &[String]) -> Result<Box<Config>> {
         (Ok(Start::Run(config)), _) => Ok(config),
         (Ok(Start::Help | Start::Version), _) => bail!("there are no settings to check"),
         (Err(error), Some(kind)) => {
-            Err(anyhow::Error::new(std::io::Error::from(kind)).context(error))
+            Err(anyhow::Error::new(std::io::Error::from(kind))
+                .context(printable(&error.to_string())))
         }
-        (Err(error), None) => Err(error.into()),
+        (Err(error), None) => bail!(printable(&error.to_string())),
     }
 }

@@ -15,6 +15,7 @@ use detcd_config::auth_token::AuthToken;
 use detcd_config::log::{LogOutput, LogRotation};
 use detcd_config::settings::{Automation, Config};
 use detcd_config::yaml;
+use detcd_env::escape::printable;
 use detcd_env::locks::Mutex;
 use detcd_env::log::{FileOutput, Lines, print_last};
 use detcd_env::recorder::NoRecorder;
@@ -84,7 +85,7 @@ pub fn main(version: &'static str) -> ExitCode {
 }
 
 fn fail(text: &str) -> ExitCode {
-    print_last(&format!("detcd: {text}"), FLUSH);
+    print_last(&format!("detcd: {}", printable(text)), FLUSH);
     ExitCode::FAILURE
 }
 

@@ -15,6 +15,7 @@ use super::import_advice::import_advice;
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
 use detcd_env::Disk;
+use detcd_env::escape::printable;
 use detcd_proto::detcd::raft::Member;
 use detcd_state::membership::{Members, cluster_id};
 use detcd_storage::etcd_wal::FreshLog;
@@ -62,7 +63,7 @@ pub(crate) async fn import_if_needed(
     if let Some(dir) = &config.wal_dir
         && !etcd_wal::segments(&**disk, dir).await.map_err(io_error_in(root))?.is_empty()
     {
-        return Err(reject(etcd_wal_error(&**disk, config, dir).await));
+        return Err(etcd_wal_error(&**disk, config, dir).await);
     }
     Ok(())
 }
@@ -182,12 +183,12 @@ async fn fresh_log(
 ) -> Result<FreshLog, StartError> {
     let dir = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
     if etcd_wal::segments(disk, &dir).await.map_err(io_error_in(&dir))?.is_empty() {
-        return Err(reject(separate_wal_message(disk, config, database, &dir).await));
+        return Err(separate_wal_error(disk, config, database, &dir).await);
     }
     let log = etcd_wal::read_fresh(disk, &dir).await.map_err(io_error_in(&dir))?;
     match log {
         Some(log) => Ok(log),
-        None => Err(reject(used_database_message(disk, config, database).await)),
+        None => Err(used_database_error(disk, config, database).await),
     }
 }
 
@@ -221,7 +222,7 @@ async fn make_staging(
     let decoded = backup.decode().await.map_err(reject)?;
     // A restore leaves one log entry for each member. Any other index means that etcd has run.
     if decoded.consistent_index != log.initial_members.len() as u64 {
-        return Err(reject(used_database_message(&**disk, config, database).await));
+        return Err(used_database_error(&**disk, config, database).await);
     }
 
     // As in etcd, the membership comes from the restore and not from the current flags.
@@ -260,55 +261,63 @@ async fn make_staging(
 }
 
 fn reject(detail: impl ToString) -> StartError {
-    let detail = detail.to_string();
-    StartError::EtcdDataDir(detail)
+    StartError::EtcdDataDir(printable(&detail.to_string()))
+}
+
+/// Only `advice` may have several lines. A line break in `problem` comes from a path.
+fn reject_with_advice(problem: &str, advice: &str) -> StartError {
+    StartError::EtcdDataDir(format!("{}. {advice}", printable(problem)))
 }
 
 /// The error for a directory on which etcd has run.
-async fn used_database_message(disk: &dyn Disk, config: &ServerConfig, database: &Path) -> String {
+async fn used_database_error(
+    disk: &dyn Disk,
+    config: &ServerConfig,
+    database: &Path,
+) -> StartError {
     let advice = import_advice(disk, config, database).await;
-    format!(
-        "{} is a data directory that etcd has already used. {advice}",
-        config.data_dir.display()
-    )
+    let root = config.data_dir.display();
+    reject_with_advice(&format!("{root} is a data directory that etcd has already used"), &advice)
 }
 
 /// Builds the error for an etcd data directory that does not contain its WAL.
-async fn separate_wal_message(
+async fn separate_wal_error(
     disk: &dyn Disk,
     config: &ServerConfig,
     database: &Path,
     dir: &Path,
-) -> String {
+) -> StartError {
     let advice = import_advice(disk, config, database).await;
-    format!(
+    let problem = format!(
         "{0} is an etcd data directory, but its WAL is not in {1}. If etcd's tools created it with \
          --wal-dir and etcd has never run on it, pass the same --wal-dir. If it was just restored \
          without that flag, repeat the restore into empty directories: detcdutl snapshot restore \
-         FILE --wal-dir={1}, with the other flags as before. {advice}",
+         FILE --wal-dir={1}, with the other flags as before",
         config.data_dir.display(),
         dir.display()
-    )
+    );
+    reject_with_advice(&problem, &advice)
 }
 
 /// Builds the error for an etcd WAL whose database is missing from the data directory.
-async fn etcd_wal_error(disk: &dyn Disk, config: &ServerConfig, dir: &Path) -> String {
+async fn etcd_wal_error(disk: &dyn Disk, config: &ServerConfig, dir: &Path) -> StartError {
     if is_detcd_dir(disk, &config.data_dir).await {
-        return format!(
+        return reject(format!(
             "{} contains an etcd WAL, but {} is a detcd data directory: pass the --wal-dir that \
              it was created with, or omit the flag",
             dir.display(),
             config.data_dir.display()
-        );
+        ));
     }
 
     let advice = import_advice(disk, config, Path::new("FILE")).await;
-    format!(
+    let problem = format!(
         "{} contains an etcd WAL, but {} is not its data directory: if etcd's tools created both \
-         and etcd has never run on them, pass both (--data-dir, --wal-dir). {advice}",
+         and etcd has never run on them, pass both (--data-dir, --wal-dir)",
         dir.display(),
         config.data_dir.display()
-    )
+    );
+    reject_with_advice(&problem, &advice)
 }
 
 #[cfg(test)]

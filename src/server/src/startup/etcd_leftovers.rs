@@ -7,6 +7,7 @@
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
 use detcd_env::Disk;
+use detcd_env::escape::printable;
 use detcd_storage::{BackupFile, StorageError, etcd_wal};
 use futures::StreamExt;
 use std::io;
@@ -56,7 +57,7 @@ pub(super) async fn resolve(
     }
 
     if has_keys || !segments.is_empty() {
-        return Err(StartError::EtcdDataDir(format!(
+        return Err(StartError::EtcdDataDir(printable(&format!(
             "{} is a detcd data directory, but it also contains etcd files, which may hold other \
              writes. To continue with detcd's data, move these to another directory: {}{}. To use \
              etcd's data instead, do the same, and then restore that db with --skip-hash-check \
@@ -64,7 +65,7 @@ pub(super) async fn resolve(
             config.data_dir.display(),
             database.display(),
             segments.concat()
-        )));
+        ))));
     }
 
     // etcd recovery scripts would mistake a file with this name for the member's data.

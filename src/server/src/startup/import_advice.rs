@@ -7,6 +7,7 @@
 
 use super::server_config::ServerConfig;
 use detcd_env::Disk;
+use detcd_env::escape::shell_word;
 use detcd_storage::etcd_wal::InitialMember;
 use detcd_storage::{BackupFile, initial_cluster};
 use std::path::Path;
@@ -30,7 +31,7 @@ pub(crate) async fn import_advice(
 /// Formats the advice, including the import command. `voters` comes from etcd's database, and is
 /// empty if the database is unreadable.
 fn advice(config: &ServerConfig, database: &Path, voters: &[InitialMember]) -> String {
-    let root = config.data_dir.display();
+    let root = quoted(&config.data_dir);
 
     // Find this member in etcd's database: by its name, or else by a peer URL.
     let own_urls = config.peer_urls();
@@ -49,12 +50,12 @@ fn advice(config: &ServerConfig, database: &Path, voters: &[InitialMember]) -> S
         (Some(_), 1) => {
             let steps = "If etcd crashed, its database lacks the latest writes, so start and stop \
                          etcd once more first. To import it, run:";
-            (database.display().to_string(), steps.to_string())
+            (quoted(database), steps.to_string())
         }
         _ => (format!("{root}/import.db"), steps_for_several(config, own.is_some())),
     };
 
-    let wal = config.wal_dir.as_ref().map(|dir| format!(" --wal-dir {}.detcd", dir.display()));
+    let wal = config.wal_dir.as_ref().map(|dir| format!(" --wal-dir {}.detcd", quoted(dir)));
     let start = match &wal {
         Some(flag) => format!("Then start detcd with{flag}"),
         None => "Then start detcd with the same settings".to_string(),
@@ -70,7 +71,9 @@ fn advice(config: &ServerConfig, database: &Path, voters: &[InitialMember]) -> S
          --initial-cluster {cluster} --initial-cluster-token from-etcd \
          --initial-advertise-peer-urls {urls} --data-dir {root}/import{wal} && \
          {keep}mv {root}/import/member {root}/member\n{start}. See docs/tutorials/migration.md",
-        urls = urls.join(","),
+        name = shell_word(name),
+        cluster = shell_word(&cluster),
+        urls = shell_word(&urls.join(",")),
         wal = wal.unwrap_or_default(),
     )
 }
@@ -91,8 +94,12 @@ fn steps_for_several(config: &ServerConfig, knows_members: bool) -> String {
          highest revision (detcdutl snapshot status), which may lack the last writes.\n\
          2. Copy that file to {}/import.db on every member.\n\
          3. Run this on every member, each with its own name, peer URL and directories. {members}:",
-        config.data_dir.display()
+        quoted(&config.data_dir)
     )
+}
+
+fn quoted(path: &Path) -> String {
+    shell_word(&path.to_string_lossy())
 }
 
 #[cfg(test)]
@@ -120,6 +127,12 @@ mod tests {
         let first = advice_for("a", &["b", "a"]);
         let words = "/d/import.db --name a --initial-cluster a=https://a:2380,b=https://b:2380 ";
         assert!(first.contains(words), "{first}");
+    }
+
+    #[test]
+    fn names_from_the_database_stay_single_words() {
+        let advice = advice_for("a", &["a", "b; c"]);
+        assert!(advice.contains("--initial-cluster 'a=https://a:2380,b; c=https:"), "{advice}");
     }
 
     #[test]
