@@ -7,6 +7,7 @@
 //! - [`in_process`]: three members in one process.
 //! - [`security`]: attacks on the guarantees in `SECURITY.md`.
 //! - [`sessions`]: leases, locks and watches under a manual clock.
+//! - [`statefulset`]: a pod whose volumes are all lost.
 //! - [`tls`]: certificates, TLS listeners and Unix sockets.
 //!
 //! Tests that run a server inside the test process start it with [`fixture::Machine`].
@@ -21,6 +22,7 @@ mod http;
 mod in_process;
 mod security;
 mod sessions;
+mod statefulset;
 mod tls;
 
 use sim_machine::heap::CountingAllocator;

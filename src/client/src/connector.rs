@@ -14,7 +14,7 @@ use detcd_net::tls::{
 };
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1;
 use hyper::{Request, Response, Uri};
@@ -198,15 +198,39 @@ impl Connector {
         token: Option<&str>,
         bytes_max: usize,
     ) -> Result<Response<Bytes>, BoxError> {
+        self.send(Request::get(path).body(Bytes::new())?, token, bytes_max).await
+    }
+
+    /// Sends a JSON merge patch (RFC 7396), like [`Connector::get_with_token`].
+    ///
+    /// # Errors
+    /// Fails like `get_with_token`.
+    pub async fn merge_patch(
+        &self,
+        path: &str,
+        patch: String,
+        token: Option<&str>,
+        bytes_max: usize,
+    ) -> Result<Response<Bytes>, BoxError> {
+        let request = Request::patch(path).header("content-type", "application/merge-patch+json");
+        self.send(request.body(patch.into())?, token, bytes_max).await
+    }
+
+    async fn send(
+        &self,
+        mut request: Request<Bytes>,
+        token: Option<&str>,
+        bytes_max: usize,
+    ) -> Result<Response<Bytes>, BoxError> {
         let stream = self.open("http/1.1").await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
 
-        let mut request = Request::get(path).header("host", self.host());
+        request.headers_mut().insert("host", self.host().parse()?);
         if let Some(token) = token {
-            request = request.header("authorization", format!("Bearer {token}"));
+            request.headers_mut().insert("authorization", format!("Bearer {token}").parse()?);
         }
-        let response = sender.send_request(request.body(Empty::<Bytes>::new())?).await?;
+        let response = sender.send_request(request.map(Full::new)).await?;
 
         let (head, body) = response.into_parts();
         Ok(Response::from_parts(head, Limited::new(body, bytes_max).collect().await?.to_bytes()))

@@ -22,6 +22,8 @@ const INTERVAL: Duration = Duration::from_secs(3);
 const RETRY_TIME: Duration = Duration::from_secs(10);
 /// The delay between those attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How often the leader repeats the record of its cluster, in case the ConfigMap was replaced.
+const RECORD_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval between log lines about failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -55,9 +57,33 @@ impl Scaling {
         Some(Scaling { set: config.statefulset.clone()?, config: config.clone(), env: env.clone() })
     }
 
-    /// Periodically reconciles the membership with the replica count, and never completes. Only the
-    /// leader, and members that are not serving or have no leader, query Kubernetes.
+    /// Follows the StatefulSet while the member runs, and never completes.
     pub(super) async fn run(&self, handle: &Handle) {
+        futures::future::join(self.reconcile(handle), self.record_cluster(handle)).await;
+    }
+
+    /// Keeps the cluster's ID recorded outside the volumes. Every member does so at startup,
+    /// because clients may write as soon as there is a leader.
+    async fn record_cluster(&self, handle: &Handle) {
+        let logged = RateLimiter::every(LOG_INTERVAL);
+        loop {
+            while let Err(cause) = self.set.record_cluster(handle.settings.cluster_id).await {
+                if logged.allows(handle.clock.now()).is_some() {
+                    tracing::warn!("{cause}");
+                }
+                handle.clock.sleep(INTERVAL).await;
+            }
+
+            handle.clock.sleep(RECORD_INTERVAL).await;
+            while !handle.status.view().is_leader {
+                handle.clock.sleep(RECORD_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Periodically reconciles the membership with the replica count. Only the leader, and members
+    /// that are not serving or have no leader, query Kubernetes.
+    async fn reconcile(&self, handle: &Handle) {
         let logged = RateLimiter::every(LOG_INTERVAL);
         loop {
             handle.clock.sleep(INTERVAL).await;
@@ -234,6 +260,21 @@ mod tests {
 
         fn has_claim<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<bool, KubernetesError>> {
             unreachable!("shutdown does not depend on claims")
+        }
+
+        fn recorded_cluster<'a>(
+            &'a self,
+            _: &'a str,
+        ) -> BoxFuture<'a, Result<String, KubernetesError>> {
+            unreachable!("shutdown does not depend on the record")
+        }
+
+        fn record_cluster<'a>(
+            &'a self,
+            _: &'a str,
+            _: &'a str,
+        ) -> BoxFuture<'a, Result<(), KubernetesError>> {
+            unreachable!("shutdown does not depend on the record")
         }
     }
 

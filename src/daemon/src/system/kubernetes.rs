@@ -1,11 +1,11 @@
 //! Reads a StatefulSet's replica count and persistent volume claims from the Kubernetes API server,
-//! using the pod's service account.
+//! and records the cluster's ID there, using the pod's service account.
 
 use detcd_client::{Config, Connector};
 use detcd_env::{Clock, text};
 use detcd_server::{Kubernetes, KubernetesError};
 use futures::future::BoxFuture;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fmt, io};
@@ -18,6 +18,8 @@ const ACCOUNT_FILE_BYTES_MAX: u64 = 1 << 20;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum response size. A StatefulSet includes its pod template and annotations.
 const BYTES_MAX: usize = 4 << 20;
+/// The key of the cluster's ID in its ConfigMap.
+const CLUSTER_KEY: &str = "id";
 
 /// An environment variable that is set in every pod is missing.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +57,17 @@ impl ApiServer {
     /// Fetches the object at `path` in this pod's namespace. If Kubernetes rejects the request,
     /// returns its `Status` object instead.
     async fn get(&self, group: &str, path: &str) -> Result<Value, KubernetesError> {
-        let read = self.clock.within(TIMEOUT, self.request(group, path)).await;
+        self.get_or_patch(group, path, None).await
+    }
+
+    /// Like `get`, but first merges `patch` into the object, if there is one.
+    async fn get_or_patch(
+        &self,
+        group: &str,
+        path: &str,
+        patch: Option<Value>,
+    ) -> Result<Value, KubernetesError> {
+        let read = self.clock.within(TIMEOUT, self.request(group, path, patch)).await;
         let read = read.unwrap_or(Err(RequestError::Timeout));
         read.map_err(|error| KubernetesError::Request {
             url: self.url.clone(),
@@ -63,7 +75,12 @@ impl ApiServer {
         })
     }
 
-    async fn request(&self, group: &str, path: &str) -> Result<Value, RequestError> {
+    async fn request(
+        &self,
+        group: &str,
+        path: &str,
+        patch: Option<Value>,
+    ) -> Result<Value, RequestError> {
         // The files are read for each request, because the token changes.
         let url = self.url.clone();
         let (connector, namespace, token) = detcd_env::read_in_pool(move || {
@@ -77,7 +94,13 @@ impl ApiServer {
 
         let namespace = namespace.trim();
         let path = format!("/{group}/namespaces/{namespace}/{path}");
-        let response = connector.get_with_token(&path, Some(token.trim()), BYTES_MAX).await?;
+        let token = Some(token.trim());
+        let response = match patch {
+            Some(patch) => {
+                connector.merge_patch(&path, patch.to_string(), token, BYTES_MAX).await?
+            }
+            None => connector.get_with_token(&path, token, BYTES_MAX).await?,
+        };
         Ok(serde_json::from_slice(response.body()).unwrap_or_default())
     }
 }
@@ -91,6 +114,26 @@ impl Kubernetes for ApiServer {
     fn has_claim<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, KubernetesError>> {
         let path = format!("persistentvolumeclaims/{name}");
         Box::pin(async move { is_claim(&self.get("api/v1", &path).await?, name) })
+    }
+
+    fn recorded_cluster<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<String, KubernetesError>> {
+        let path = format!("configmaps/{name}");
+        Box::pin(async move { cluster_id(&self.get("api/v1", &path).await?) })
+    }
+
+    fn record_cluster<'a>(
+        &'a self,
+        name: &'a str,
+        id: &'a str,
+    ) -> BoxFuture<'a, Result<(), KubernetesError>> {
+        let path = format!("configmaps/{name}");
+        let patch = Some(json!({"data": {CLUSTER_KEY: id}}));
+        Box::pin(
+            async move { cluster_id(&self.get_or_patch("api/v1", &path, patch).await?).map(drop) },
+        )
     }
 }
 
@@ -125,6 +168,15 @@ fn is_claim(object: &Value, name: &str) -> Result<bool, KubernetesError> {
     Err(rejection(object, "Kubernetes API response is not a PersistentVolumeClaim"))
 }
 
+/// Reads the cluster's ID from its ConfigMap. A missing ConfigMap is an error, because it does not
+/// show that no cluster has existed.
+fn cluster_id(object: &Value) -> Result<String, KubernetesError> {
+    if object["kind"] != "ConfigMap" {
+        return Err(rejection(object, "Kubernetes API response is not a ConfigMap"));
+    }
+    Ok(object["data"][CLUSTER_KEY].as_str().unwrap_or_default().to_string())
+}
+
 /// Builds an error from a `Status` object's message, or from `fallback` if there is no message.
 fn rejection(object: &Value, fallback: &str) -> KubernetesError {
     KubernetesError::Rejected(object["message"].as_str().unwrap_or(fallback).to_string())
@@ -144,7 +196,6 @@ fn read_account_file(name: &str) -> Result<String, RequestError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn replica_count_requires_a_statefulset() {

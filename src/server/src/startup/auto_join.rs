@@ -6,7 +6,7 @@
 //!
 //! An empty disk does not show whether a cluster exists, and a member list may be outdated, so this
 //! member never bootstraps a cluster unless it is pod 0 of a StatefulSet whose other volumes are
-//! known to be empty (`other_volumes.rs`).
+//! known to be empty (`other_volumes.rs`), and that has no record of an earlier cluster.
 
 use super::etcd_import::import_if_needed;
 use super::join::check_feature_version;
@@ -250,6 +250,7 @@ impl Search<'_> {
         match &config.statefulset {
             Some(set) if position == 0 => {
                 check_empty(set, &Members::default(), config, self.env).await?;
+                set.check_no_earlier_cluster().await?;
                 Ok(Found::AllEmpty)
             }
             Some(_) => {

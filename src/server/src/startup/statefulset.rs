@@ -4,7 +4,8 @@
 //!
 //! Pods are named `SET-0`, `SET-1` and so on, and each pod's name is the first label of its host
 //! name, so the replica count determines all member names and peer URLs. A pod's volume is the
-//! claim `data-POD`, which survives a scale-down.
+//! claim `data-POD`, which survives a scale-down. The ConfigMap `SET-cluster` records the cluster's
+//! ID, so that losing all volumes is not mistaken for a first installation.
 
 use futures::future::BoxFuture;
 use std::fmt::Debug;
@@ -83,6 +84,26 @@ pub enum StatefulSetError {
         .0.join(", ")
     )]
     MayHoldData(Vec<String>),
+    /// The ConfigMap with the cluster's ID could not be read or written.
+    #[error("cannot access the ConfigMap {name}, which records the cluster's ID: {cause}")]
+    Record {
+        /// The name of the ConfigMap.
+        name: String,
+        /// How the request failed.
+        cause: KubernetesError,
+    },
+    /// A cluster has run in this StatefulSet, but no volume has its data.
+    #[error(
+        "the ConfigMap {name} records cluster {cluster}, but no volume has its data. Restore a \
+         backup, or choose to start without keys and users \
+         (docs/operations/helm.md#all-volumes-are-lost)"
+    )]
+    AllVolumesLost {
+        /// The name of the ConfigMap.
+        name: String,
+        /// The recorded ID.
+        cluster: String,
+    },
 }
 
 /// A Kubernetes API client. Each call returns within a few seconds.
@@ -99,6 +120,25 @@ pub trait Kubernetes: Debug + Send + Sync {
     /// # Errors
     /// Fails if the request fails or the response is inconclusive.
     fn has_claim<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, KubernetesError>>;
+
+    /// Reads the cluster ID in the ConfigMap `name`, which is empty if none is recorded.
+    ///
+    /// # Errors
+    /// Fails if the request fails or the ConfigMap does not exist.
+    fn recorded_cluster<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<String, KubernetesError>>;
+
+    /// Stores the cluster ID in the ConfigMap `name`.
+    ///
+    /// # Errors
+    /// Fails if the request fails or the ConfigMap does not exist.
+    fn record_cluster<'a>(
+        &'a self,
+        name: &'a str,
+        id: &'a str,
+    ) -> BoxFuture<'a, Result<(), KubernetesError>>;
 }
 
 /// The StatefulSet that this member's pod belongs to.
@@ -187,6 +227,31 @@ impl StatefulSet {
         Ok(others)
     }
 
+    /// Records that the cluster `id` runs in this set.
+    ///
+    /// # Errors
+    /// Returns `Record` if the Kubernetes API request fails.
+    pub async fn record_cluster(&self, id: u64) -> Result<(), StatefulSetError> {
+        let name = self.record_name();
+        let recorded = self.api.record_cluster(&name, &format!("{id:x}")).await;
+        recorded.map_err(|cause| StatefulSetError::Record { name, cause })
+    }
+
+    /// Succeeds if no cluster has run in this set, or the operator has erased its record.
+    pub(crate) async fn check_no_earlier_cluster(&self) -> Result<(), StatefulSetError> {
+        let name = self.record_name();
+        let recorded = self.api.recorded_cluster(&name).await;
+        match recorded {
+            Ok(cluster) if cluster.is_empty() => Ok(()),
+            Ok(cluster) => Err(StatefulSetError::AllVolumesLost { name, cluster }),
+            Err(cause) => Err(StatefulSetError::Record { name, cause }),
+        }
+    }
+
+    fn record_name(&self) -> String {
+        format!("{}-cluster", self.name)
+    }
+
     /// The ordinal of the pod at these peer URLs; `None` for a member outside of this set.
     pub fn ordinal_at(&self, peer_urls: &[String]) -> Option<usize> {
         self.urls.iter().find_map(|(before, after)| {
@@ -214,6 +279,21 @@ mod tests {
 
         fn has_claim<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, KubernetesError>> {
             Box::pin(async move { Ok(["data-db-1-0", "data-db-1-8"].contains(&name)) })
+        }
+
+        fn recorded_cluster<'a>(
+            &'a self,
+            _: &'a str,
+        ) -> BoxFuture<'a, Result<String, KubernetesError>> {
+            unreachable!("names and claims do not depend on the record")
+        }
+
+        fn record_cluster<'a>(
+            &'a self,
+            _: &'a str,
+            _: &'a str,
+        ) -> BoxFuture<'a, Result<(), KubernetesError>> {
+            unreachable!("names and claims do not depend on the record")
         }
     }
 

@@ -167,6 +167,12 @@ def back_up_and_restore(bed):
         bed.stop_all()
         bed.check_refused("backup.restore=latest", "requires empty volumes")
         bed.delete_volumes()
+
+        bed.helm("replicas=1")
+        bed.wait_for_log(member(0), "helm.md#all-volumes-are-lost")
+        assert not bed.is_ready(0)
+        bed.stop_all()
+        bed.delete_volumes()
         bed.helm("backup.restore=latest")
 
         # A claim that helm has not seen, as under `helm template`.

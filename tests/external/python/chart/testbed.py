@@ -101,6 +101,7 @@ class Testbed:
         self.login = ""
         self.node.run(f"helm uninstall {RELEASE} --ignore-not-found")
         self.kubectl("delete jobs,pods,secrets,pvc --all --grace-period=1")
+        self.kubectl(f"delete configmap {NAME}-cluster --ignore-not-found")
 
     def kubectl(self, words, **options):
         return self.node.run(f"kubectl {words}", **options)

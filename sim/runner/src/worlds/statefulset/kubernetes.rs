@@ -68,6 +68,23 @@ impl Kubernetes for ApiServer {
             (0..objects.claims).any(|pod| name == format!("data-{}", pod_name(pod)))
         }))
     }
+
+    /// The record is always lost, so that only the check of the other volumes prevents a second
+    /// cluster. A record would hide that check's bugs.
+    fn recorded_cluster<'a>(
+        &'a self,
+        _: &'a str,
+    ) -> BoxFuture<'a, Result<String, KubernetesError>> {
+        Box::pin(self.get(|_| String::new()))
+    }
+
+    fn record_cluster<'a>(
+        &'a self,
+        _: &'a str,
+        _: &'a str,
+    ) -> BoxFuture<'a, Result<(), KubernetesError>> {
+        Box::pin(self.get(|_| ()))
+    }
 }
 
 /// A pod and its volume, which outlive its processes.
