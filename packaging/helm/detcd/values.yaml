@@ -54,6 +54,7 @@ backup:
   # A file on that claim, or "latest", to restore into a single empty member.
   restore: ""
   # If monitoring is enabled, alert after this long without a backup. Adjust to the schedule.
+  # The alert needs kube-state-metrics.
   alertAfter: 13h
 
 # Continuous backup (docs/reference/archive.md). Set either claim or bucket to enable it.

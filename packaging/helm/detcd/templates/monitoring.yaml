@@ -52,14 +52,18 @@ spec:
             runbook: docs/operations/helm.md#monitoring
         {{- if .Values.backup.claim }}
         {{- $window := .Values.backup.alertAfter }}
+        {{- $unit := regexFind "[smhd]" $window }}
+        {{- $seconds := mul (trimSuffix $unit $window | atoi) (get (dict "s" 1 "m" 60 "h" 3600 "d" 86400) $unit) }}
         - alert: detcdNoRecentBackup
-          # The second line excludes clusters that are too new to have a backup.
+          # A member cannot tell whether a snapshot that it served was stored, so only a successful Job
+          # counts. The first line excludes clusters that are too new to have a backup.
           expr: |
-            sum by (job, namespace) (increase(grpc_server_handled_total{grpc_method="Snapshot",grpc_code="OK",{{ $members }}}[{{ $window }}])) == 0
-            and on (job, namespace) up{ {{- $members }}} offset {{ $window }}
+            max by (job, namespace) (up{ {{- $members }}} offset {{ $window }})
+            unless on ()
+            time() - max_over_time(kube_cronjob_status_last_successful_time{cronjob="{{ $name }}-backup",namespace="{{ .Release.Namespace }}"}[{{ $window }}]) < {{ $seconds }}
           labels: {severity: critical}
           annotations:
-            summary: "No backup of {{ $name }} has succeeded in the last {{ $window }}. Check the job logs for the CronJob {{ $name }}-backup."
+            summary: "kube-state-metrics reports no successful Job of the CronJob {{ $name }}-backup in the last {{ $window }}. Check the job logs."
             runbook: docs/operations/helm.md#if-backups-fail
         {{- end }}
         {{- if $hasArchiver }}

@@ -30,6 +30,14 @@ def passwords(bed):
 
         bed.add_secret("login", {"username": b"root", "password": b"secret"})
         bed.helm("auth.passwordSecret=login")
+
+        # As with a full volume, a member serves a snapshot, but no Job stores it.
+        bed.node.run(f"detcdctl {bed.writer.flags} snapshot save served.db")
+        served = 'increase(grpc_server_handled_total{grpc_method="Snapshot",grpc_code="OK"}[45s]) > 0'
+        bed.wait("the scrape", lambda: prometheus.query(served))
+        bed.wait_for_writes(15)
+        assert "detcdNoRecentBackup" in prometheus.alerts(), "only a stored backup should end the alert"
+
         bed.back_up("accepted")
         bed.wait("the end of the alert", lambda: "detcdNoRecentBackup" not in prometheus.alerts())
 

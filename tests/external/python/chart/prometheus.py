@@ -1,13 +1,17 @@
 """Runs Prometheus on the node, configured from the chart's objects.
 
 The Prometheus Operator is not installed. `_scrape_config` emulates its ServiceMonitor handling.
+Neither is kube-state-metrics, so `_export_cron_jobs` publishes the one field that the alerts need.
 """
 
 import json
+from datetime import datetime
 
 from .testbed import NAME, NAMESPACE
 
 ADDRESS = "127.0.0.1:9090"
+# `kubectl proxy` serves the file with the CronJobs' metrics here.
+EXPORTER_PORT = 9091
 
 
 def add_operator_kinds(bed):
@@ -36,22 +40,25 @@ class Prometheus:
     def __enter__(self):
         monitors = json.loads(self.bed.kubectl("get servicemonitors -o json"))["items"]
         rules = json.loads(self.bed.kubectl(f"get prometheusrule {NAME} -o json"))["spec"]
+        exporter = {"job_name": "state", "metrics_path": "/static/metrics", "static_configs": [{"targets": [f"127.0.0.1:{EXPORTER_PORT}"]}]}
         config = {
             "global": {"scrape_interval": "3s", "evaluation_interval": "3s"},
             "rule_files": ["rules.json"],
-            "scrape_configs": [_scrape_config(monitor) for monitor in monitors],
+            "scrape_configs": [_scrape_config(monitor) for monitor in monitors] + [exporter],
         }
 
         node = self.bed.node
         node.run("cat > rules.json", input=json.dumps(rules))
         node.run("cat > prometheus.json; rm -rf samples", input=json.dumps(config))
+        self._export_cron_jobs()
+        node.spawn("exporter", f"kubectl proxy --www=state --port={EXPORTER_PORT}")
         flags = f"--config.file=prometheus.json --storage.tsdb.path=samples --web.listen-address={ADDRESS}"
         node.spawn("prometheus", f"prometheus {flags}")
-        self.bed.wait("Prometheus", lambda: self.query("up == 1"))
+        self.bed.wait("Prometheus", lambda: self.query('up{job!="state"} == 1'))
         return self
 
     def __exit__(self, *error):
-        self.bed.node.run("kill $(pgrep --exact prometheus)")
+        self.bed.node.run("kill $(pgrep --exact prometheus) $(pgrep --full '^kubectl proxy')")
 
     def query(self, expression):
         """The labels of each series in the result."""
@@ -60,7 +67,16 @@ class Prometheus:
 
     def alerts(self):
         """The names of all pending and firing alerts."""
+        self._export_cron_jobs()
         return {labels["alertname"] for labels in self.query("ALERTS")}
+
+    def _export_cron_jobs(self):
+        page = ""
+        for job in json.loads(self.bed.kubectl("get cronjobs -o json"))["items"]:
+            if succeeded_at := job["status"].get("lastSuccessfulTime"):
+                labels = f'cronjob="{job["metadata"]["name"]}",namespace="{NAMESPACE}"'
+                page += f"kube_cronjob_status_last_successful_time{{{labels}}} {datetime.fromisoformat(succeeded_at).timestamp()}\n"
+        self.bed.node.run("mkdir -p state; cat > state/next; mv state/next state/metrics", input=page)
 
 
 def _scrape_config(monitor):
