@@ -63,7 +63,8 @@ pub(crate) fn run(sh: &Shell) -> Result {
     let story = cmd!(sh, "{simulator} replay no-leader-partition").read()?;
     assert!(story.contains("no leader for "), "{story}");
 
-    let manifests = cmd!(sh, "helm template detcd-{VERSION}.tgz --set monitoring.enabled=true");
+    let values = "monitoring.enabled=true,tls.peerSecret=peer,tls.clients=false";
+    let manifests = cmd!(sh, "helm template detcd-{VERSION}.tgz --set {values}");
     let manifests = manifests.read()?;
     assert!(manifests.contains(&format!("{IMAGE}:{VERSION}")));
     assert!(manifests.contains("alert: etcdNoLeader"));

@@ -33,6 +33,7 @@ tls:
   # Require mTLS for clients. Peers always use mTLS.
   clients: true
   # Existing Secrets with ca.crt, tls.crt and tls.key. The chart generates any that are left empty.
+  # clientSecret identifies root to the chart's own pods, so do not give it to applications.
   peerSecret: ""
   serverSecret: ""
   clientSecret: ""

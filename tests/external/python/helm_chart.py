@@ -16,7 +16,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from chart import backups, members, offline, rollouts
+from chart import backups, members, offline, rollouts, secrets
 from chart.prometheus import add_operator_kinds
 from chart.testbed import Testbed
 from kubeadm_cluster import REPOSITORY, Cluster, contain
@@ -25,6 +25,7 @@ from kubeadm_cluster.addons import start_addons
 IMAGE = f"{REPOSITORY}/detcd"
 TESTS = [
     rollouts.wrong_values,
+    secrets.secrets,
     rollouts.rollouts,
     backups.passwords,
     backups.bucket,

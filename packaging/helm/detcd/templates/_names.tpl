@@ -76,12 +76,12 @@ securityContext:
 {{ include "detcd.clientVariables" . }}
 {{- end }}
 
-{{/* The volume of one Secret: (list . "peer"). */}}
+{{/* The volume of one Secret: (list . "peer"). The chart's own clients act as root. */}}
 {{- define "detcd.secretVolume" -}}
 {{- $root := first . }}{{ $kind := last . -}}
 - name: {{ $kind }}
   secret:
-    secretName: {{ get $root.Values.tls (printf "%sSecret" $kind) | default (printf "%s-%s" (include "detcd.name" $root) $kind) }}
+    secretName: {{ get $root.Values.tls (printf "%sSecret" $kind) | default (printf "%s-%s" (include "detcd.name" $root) (replace "client" "root" $kind)) }}
     defaultMode: 288 # 0440
 {{- end }}
 

@@ -1,6 +1,6 @@
 {{- /*
 The peer and client ports use separate CAs, because access to the peer port bypasses authorization.
-Existing Secrets are kept, so a deleted certificate is reissued by the same CA.
+Existing Secrets are never replaced, and a deleted certificate is reissued by the same CA.
 */}}
 {{- $name := include "detcd.name" . }}
 {{- $tls := .Values.tls }}
@@ -24,36 +24,62 @@ Existing Secrets are kept, so a deleted certificate is reissued by the same CA.
 {{- end }}
 {{- if and $tls.clients (not $tls.serverSecret) }}
   {{- $server := dict "kind" "server" "cn" $name "hosts" $hosts "ips" (list "127.0.0.1" "::1") }}
-  {{- $client := dict "kind" "client" "cn" "root" }}
-  {{- $_ := set $issued "client-ca" (list $server $client) }}
+  {{- $root := dict "kind" "root" "cn" "root" }}
+  {{- $client := dict "kind" "client" "cn" "client" }}
+  {{- $_ := set $issued "client-ca" (list $server $root $client) }}
 {{- end }}
 
-{{- /* The data of each Secret, by its name. */}}
+{{- /* With a connection to Kubernetes, even an empty list has fields. */}}
+{{- if and $issued (not (lookup "v1" "Secret" $namespace "")) }}
+{{- fail "this render cannot see the existing Secrets, so it would replace their CAs. Add --dry-run=server, or set tls.peerSecret, tls.serverSecret and tls.clientSecret, as Argo CD requires: see docs/operations/helm.md#use-your-own-certificates" }}
+{{- end }}
+
+{{- /* The data and the annotations of each Secret, by its name. */}}
 {{- $secrets := dict }}
 {{- range $issuer, $certificates := $issued }}
-  {{- /* Reuse the existing CA, or generate one that is valid for 100 years. */}}
-  {{- $caName := printf "%s-%s" $name $issuer }}
-  {{- $ca := dict }}
-  {{- with (lookup "v1" "Secret" $namespace $caName).data }}
-    {{- $ca = buildCustomCert (get . "tls.crt") (get . "tls.key") }}
-  {{- else }}
-    {{- $ca = genCA $caName 36500 }}
-  {{- end }}
-  {{- $_ := set $secrets $caName (dict "tls.crt" (b64enc $ca.Cert) "tls.key" (b64enc $ca.Key)) }}
-
-  {{- /* Keep the certificates signed by this CA and regenerate the rest. */}}
+  {{- $missing := list }}
+  {{- $trusted := dict }}
   {{- range $certificates }}
     {{- $secret := printf "%s-%s" $name .kind }}
-    {{- $data := (lookup "v1" "Secret" $namespace $secret).data | default dict }}
-    {{- if ne (get $data "ca.crt") (b64enc $ca.Cert) }}
-      {{- $new := genSignedCert .cn (.ips | default list) (.hosts | default list) (int $tls.days) $ca }}
-      {{- $data = dict "ca.crt" (b64enc $ca.Cert) "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key) }}
+    {{- $found := lookup "v1" "Secret" $namespace $secret }}
+    {{- $annotations := dict "detcd/common-name" .cn }}
+    {{- if $found.data }}
+      {{- $_ := set $trusted $secret (get $found.data "ca.crt" | b64dec) }}
     {{- end }}
-    {{- $_ := set $secrets $secret $data }}
+    {{- /* Without this annotation, the applications' Secret is from 1.0.0 and identifies root. */}}
+    {{- $isRoot := and (eq .kind "client") (not (dig "metadata" "annotations" "detcd/common-name" "" $found)) }}
+    {{- if and $found.data (not $isRoot) }}
+      {{- $_ := set $secrets $secret (dict "data" $found.data "annotations" $annotations) }}
+    {{- else }}
+      {{- $missing = append $missing (merge (dict "secret" $secret "annotations" $annotations) .) }}
+    {{- end }}
+  {{- end }}
+
+  {{- /* Like the volumes, the CA outlives the release, since it may have signed application certificates. */}}
+  {{- $caName := printf "%s-%s" $name $issuer }}
+  {{- $caData := (lookup "v1" "Secret" $namespace $caName).data }}
+  {{- if and $missing (not $caData) }}
+    {{- $new := genCA $caName 36500 }}
+    {{- $caData = dict "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key) }}
+  {{- end }}
+  {{- if $caData }}
+    {{- $_ := set $secrets $caName (dict "data" $caData "annotations" (dict "helm.sh/resource-policy" "keep")) }}
+  {{- end }}
+
+  {{- range $missing }}
+    {{- $ca := buildCustomCert (get $caData "tls.crt") (get $caData "tls.key") }}
+    {{- range $secret, $cas := $trusted }}
+      {{- if not (contains (trim $ca.Cert) $cas) }}
+      {{- fail (printf "a certificate must be issued, but the Secret %s is missing or is not the CA that %s trusts. Restore it. To replace that CA instead, stop the members and delete these Secrets: %s" $caName $secret (keys $trusted | sortAlpha | join " ")) }}
+      {{- end }}
+    {{- end }}
+    {{- $new := genSignedCert .cn (.ips | default list) (.hosts | default list) (int $tls.days) $ca }}
+    {{- $data := dict "ca.crt" (b64enc $ca.Cert) "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key) }}
+    {{- $_ := set $secrets .secret (dict "data" $data "annotations" .annotations) }}
   {{- end }}
 {{- end }}
 
-{{- range $secret, $data := $secrets }}
+{{- range $secret, $fields := $secrets }}
 ---
 apiVersion: v1
 kind: Secret
@@ -61,10 +87,6 @@ type: kubernetes.io/tls
 metadata:
   name: {{ $secret }}
   labels: {{- include "detcd.labels" $ | nindent 4 }}
-  {{- if hasSuffix "-ca" $secret }}
-  # Like the volumes, the CA outlives the release, since it may have signed application
-  # certificates.
-  annotations: {helm.sh/resource-policy: keep}
-  {{- end }}
-data: {{ toJson $data }}
+  annotations: {{ toJson $fields.annotations }}
+data: {{ toJson $fields.data }}
 {{- end }}

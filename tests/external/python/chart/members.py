@@ -29,12 +29,24 @@ def scale(bed):
 
     bed.ctl("user add root --no-password")
     bed.ctl("user grant-role root root")
+    for words in ["user add client --no-password", "role add k", "role grant-permission k --prefix readwrite k", "user grant-role client k"]:
+        bed.ctl(words)
     bed.ctl("auth enable")
+    check_applications_are_not_root(bed)
 
     for replicas in [3, 5, 3]:
         bed.helm(f"replicas={replicas}")
         assert bed.settle(f"scale to {replicas}", replicas)[0] == first_id
     assert bed.containers(0) == container, "scaling should not restart other pods"
+
+
+def check_applications_are_not_root(bed):
+    try:
+        bed.node.run(f"detcdctl {bed.writer.flags} get other")
+    except subprocess.CalledProcessError as error:
+        assert "permission denied" in error.stdout, error.stdout
+    else:
+        raise AssertionError("the applications' certificate can read any key")
 
 
 def lose_a_volume(bed):
@@ -226,12 +238,12 @@ def restart_without_the_api_server(bed):
 def install_anew(bed):
     before = bed.settle("before an uninstall", 3)
     authority = bed.secret(f"{NAME}-client-ca")
-    for kind in ["peer", "server", "client"]:
+    for kind in ["peer", "server", "root"]:
         bed.add_secret(kind, bed.secret(f"{NAME}-{kind}"))
 
     bed.node.run(f"helm uninstall {RELEASE}")
     bed.wait("the end of all pods", lambda: not bed.pods())
-    bed.helm("tls.peerSecret=peer,tls.serverSecret=server,tls.clientSecret=client")
+    bed.helm("tls.peerSecret=peer,tls.serverSecret=server,tls.clientSecret=root")
     assert bed.settle("install on the same volumes, with given certificates", 3) == before
 
     kept = bed.kubectl("get secrets -l app.kubernetes.io/name=detcd -o name").split()

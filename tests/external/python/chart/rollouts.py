@@ -5,6 +5,9 @@ import subprocess
 
 from .testbed import NAME, RELEASE, member
 
+# `helm template` generates no certificates.
+OWN_SECRETS = "--set tls.peerSecret=p,tls.serverSecret=s,tls.clientSecret=c"
+
 
 def wrong_values(bed):
     bed.node.run(f"helm lint --strict {bed.chart}")
@@ -24,17 +27,17 @@ def wrong_values(bed):
         ("1db", "replicas=3", "not a valid Service name"),
     ]:
         try:
-            bed.node.run(f"helm template {release} {bed.chart} --set '{values}'")
+            bed.node.run(f"helm template {release} {bed.chart} {OWN_SECRETS} --set '{values}'")
         except subprocess.CalledProcessError as error:
             assert reason in error.stdout, error.stdout
         else:
             raise AssertionError(f"helm has accepted {release} with {values}")
 
-    manifests = bed.node.run(f"helm template {RELEASE} {bed.chart} --set 'args={{--log-level=debug}}'")
+    manifests = bed.node.run(f"helm template {RELEASE} {bed.chart} {OWN_SECRETS} --set 'args={{--log-level=debug}}'")
     assert "--auto-compaction-retention=1h" in manifests
 
     values = "archive.bucket=s3://b,archive.serviceAccount=uploader"
-    manifests = bed.node.run(f"helm template {RELEASE} {bed.chart} --set '{values}'")
+    manifests = bed.node.run(f"helm template {RELEASE} {bed.chart} {OWN_SECRETS} --set '{values}'")
     assert manifests.count('serviceAccountName: "uploader"') == 1
 
 
