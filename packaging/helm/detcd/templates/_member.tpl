@@ -9,18 +9,6 @@
 {{- end }}
 {{- end }}
 
-{{/*
-The starting revision for a cluster restored now: 100,000 per second since the start of 2026.
-
-It must exceed every revision that a client has seen, including revisions after an earlier restore
-that were never backed up. A fixed bump would reuse those, whereas this value grows faster than any
-cluster's revision.
-*/}}
-{{- define "detcd.revisionOfNow" -}}
-{{- $startOf2026 := 1767225600 }}
-{{- mul (sub (now | unixEpoch) $startOf2026) 100000 }}
-{{- end }}
-
 {{/* The StatefulSet's pod template. */}}
 {{- define "detcd.memberPod" -}}
 {{- $name := include "detcd.name" . }}
@@ -88,10 +76,6 @@ spec:
         - --initial-advertise-peer-urls={{ $peerUrl }}
         - --initial-cluster=$(POD)={{ $peerUrl }}
         - --initial-cluster-token=restore-{{ .Release.Revision }}
-        # Make sure that the previous cluster's watchers notice the restore.
-        - --bump-revision-to={{ include "detcd.revisionOfNow" . }}
-        - --bump-revision=1000000000
-        - --mark-compacted
       volumeMounts:
         - {name: data, mountPath: /var/lib/detcd}
         {{- if .Values.archive.restore }}

@@ -36,6 +36,10 @@ def wrong_values(bed):
     manifests = bed.node.run(f"helm template {RELEASE} {bed.chart} {OWN_SECRETS} --set 'args={{--log-level=debug}}'")
     assert "--auto-compaction-retention=1h" in manifests
 
+    # Argo CD restarts a pod whose manifest changes.
+    restore = f"helm template {RELEASE} {bed.chart} {OWN_SECRETS} --set replicas=1,backup.claim=b,backup.restore=latest"
+    assert bed.node.run(restore) == bed.node.run(f"sleep 1; {restore}")
+
     values = "archive.bucket=s3://b,archive.serviceAccount=uploader"
     manifests = bed.node.run(f"helm template {RELEASE} {bed.chart} {OWN_SECRETS} --set '{values}'")
     assert manifests.count('serviceAccountName: "uploader"') == 1
