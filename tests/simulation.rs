@@ -84,6 +84,17 @@ fn fault_of_etcds_leader_is_replayed_on_the_leader() {
 }
 
 #[test]
+fn log_of_one_isolated_etcd_member_is_replayed_as_its_isolation() {
+    let plan = drafted_plan("isolated-leader-3.5/etcd-1.log", &[]);
+
+    assert_eq!(plan.matches("fault = \"isolate\"").count(), 1, "{plan}");
+    assert!(
+        plan.contains("# GUESS: only etcd-1 is isolated") && !plan.contains("\"kill\""),
+        "{plan}"
+    );
+}
+
+#[test]
 fn replay_with_much_less_downtime_than_etcd_had_is_flagged() {
     const WARNING: &str = "# WARNING: etcd was down for at least";
 

@@ -66,7 +66,12 @@ pub(crate) fn plan_text(
     plan.expect = Some(expectation::derive(&plan, &record));
 
     let simulated = build_timeline(&record).outage_time();
-    if simulated + tolerance(&plan, recorded.total) < recorded.total {
+    // The outage of an isolated member says nothing about the cluster's.
+    let is_partial = timeline.longest_outage().is_some_and(|outage| outage.is_partial);
+    if is_partial {
+        warnings
+            .push("etcd's downtime is only that of the members that reached no majority".into());
+    } else if simulated + tolerance(&plan, recorded.total) < recorded.total {
         warnings.push(format!(
             "etcd was down for at least {}, but the simulated cluster only for {}. Before you \
              credit detcd, check that the plan's faults are the real ones",
@@ -75,6 +80,7 @@ pub(crate) fn plan_text(
         ));
     }
 
+    guesses.extend(logs.guesses());
     guesses.push("each fault may have begun some seconds earlier than etcd's logs show".into());
     guesses.push("the load, the network latency and the normal fsync latency are made up".into());
     if timeout_ms.is_none() {

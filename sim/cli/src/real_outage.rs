@@ -2,8 +2,9 @@
 
 use crate::what_if::{self, Change, Setting};
 use crate::{etcd_plan, recorded};
-use anyhow::Result;
+use anyhow::{Result, bail, ensure};
 use detcd_env::RealDisk;
+use detcd_env::escape::printable;
 use detcd_timeline::Input;
 use detcd_timeline::recording::Skipped;
 use futures::executor::block_on;
@@ -26,7 +27,14 @@ impl RealOutage {
         let mut input = block_on(Input::read(&disk, File::open, paths, warn_of_skipped))?;
         let guesses = match &mut input {
             Input::Recordings(_) => Vec::new(),
-            Input::EtcdLogs(logs) => etcd_plan::set_timeouts(logs, changes)?,
+            Input::EtcdLogs(clusters) => {
+                let count = clusters.len();
+                ensure!(count == 1, "the logs are from {count} clusters; pass the logs of one");
+                if let Some(reason) = clusters[0].timeline.unread.first() {
+                    bail!("the plan could lack faults: {}", printable(reason));
+                }
+                etcd_plan::set_timeouts(&mut clusters[0], changes)?
+            }
         };
         Ok(RealOutage { input, timeout_ms: what_if::take(changes, Setting::TimeoutMs), guesses })
     }
@@ -35,7 +43,9 @@ impl RealOutage {
     pub(crate) fn plan_text(self) -> Result<String> {
         match &self.input {
             Input::Recordings(observations) => recorded::plan_text(observations, self.timeout_ms),
-            Input::EtcdLogs(logs) => etcd_plan::plan_text(logs, self.timeout_ms, self.guesses),
+            Input::EtcdLogs(clusters) => {
+                etcd_plan::plan_text(&clusters[0], self.timeout_ms, self.guesses)
+            }
         }
     }
 }

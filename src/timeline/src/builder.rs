@@ -2,6 +2,7 @@
 //! annotations for notable events.
 
 use crate::outage::add_outages;
+use crate::periods::Period;
 use crate::record::{
     Call, CallOutcome, EventKind, ExitCause, LostWrites, Nanos, Record, TimedEvent, Watch,
 };
@@ -51,7 +52,13 @@ pub fn build_timeline(record: &Record) -> Timeline {
         }
     }
 
-    let leaderships = leaderships(&members, end);
+    let mut leaderships = leaderships(&members, end);
+    if let Some(proven) = &record.proven_leaderless {
+        leaderships.retain(|period| period.member.is_some());
+        let gap = |one: &Period| Leadership { from: one.start, to: one.end, member: None, term: 0 };
+        leaderships.extend(proven.iter().map(gap));
+        leaderships.sort_by_key(|period| period.from);
+    }
     let violation = record.violation.as_ref().map(|violation| ViolationMarker {
         at: violation.at.map_or(end, micros).min(end),
         guarantee: violation.guarantee.clone(),
@@ -65,6 +72,7 @@ pub fn build_timeline(record: &Record) -> Timeline {
         end,
         wall_us: record.wall_us,
         is_lower_bound: record.is_lower_bound,
+        unread: Vec::new(),
         members,
         leaderships,
         outages: Vec::new(),
@@ -263,6 +271,7 @@ impl Builder<'_> {
                     class: (*class).to_string(),
                     description: description.clone(),
                     evidence: evidence.clone(),
+                    is_unresolved: self.record.unresolved_faults.contains(number),
                     members: members.clone(),
                 };
                 self.mark(at, None, MarkKind::Fault, band.text());

@@ -2,21 +2,21 @@
 
 use crate::diagnosis::diagnose;
 use crate::etcd_logs::file::{self, Contents};
+use crate::etcd_logs::walk::{self, Found};
 use crate::etcd_logs::{EtcdLogs, LogError};
 use crate::recording::{self, Observations, ReadError, SkipReason, Skipped};
 use crate::{Timeline, build_timeline, merge};
 use detcd_env::Disk;
 use std::io::{self, Read};
 use std::path::PathBuf;
-use std::slice;
 
 /// The contents of the files that a user passes.
 #[derive(Debug)]
 pub enum Input {
     /// Flight recordings of detcd.
     Recordings(Observations),
-    /// Logs of etcd.
-    EtcdLogs(Box<EtcdLogs>),
+    /// Logs of etcd, for each of at least one cluster.
+    EtcdLogs(Vec<EtcdLogs>),
 }
 
 /// An error from [`Input::read`], with an operator-facing message.
@@ -36,76 +36,69 @@ pub enum InputError {
 impl Input {
     /// Reads files or directories, and tells by their contents what they are. Logs are streamed
     /// through `open`, because they may be large, or come from a pipe. Everything that is left out
-    /// is passed to `on_skipped`.
+    /// is passed to `on_skipped`, except for unreadable logs, which are in [`Timeline::unread`].
     ///
     /// # Errors
-    /// A path is unreadable, or the files are not all usable recordings or all usable logs.
+    /// One of `paths` is unreadable, or the files hold neither usable recordings nor usable logs,
+    /// or both.
     pub async fn read<R: Read>(
         disk: &dyn Disk,
         open: fn(PathBuf) -> io::Result<R>,
         paths: &[PathBuf],
         mut on_skipped: impl FnMut(Skipped),
     ) -> Result<Input, InputError> {
+        let Found { files, mut recording, mut unread } = walk::find(disk, paths).await;
         let mut excerpts = Vec::new();
         let mut first_log = None;
-        let mut unsupported = None;
-        let mut others = Vec::new();
-        for path in files_at(disk, paths).await {
+        let mut detcd_log = None;
+        let mut skipped = Vec::new();
+        for path in files {
             let contents = match open(path.clone()) {
-                Ok(mut source) => file::read(&path, &mut source)?,
-                // Reading it as a recording reports the error.
-                Err(_) => Contents::Other,
+                Ok(source) => file::read(&path, source),
+                Err(error) if paths.contains(&path) => {
+                    return Err(ReadError::Io { path, error }.into());
+                }
+                Err(error) => Err(LogError::Io(path.clone(), error)),
             };
             match contents {
-                Contents::Log(found, damaged) => {
+                Ok(Contents::Log(found, damaged)) => {
                     excerpts.extend(found);
                     first_log.get_or_insert(path.clone());
                     if let Some(lines) = damaged {
-                        on_skipped(Skipped { path, reason: SkipReason::Lines(lines) });
+                        skipped.push(Skipped { path, reason: SkipReason::Lines(lines) });
                     }
                 }
-                Contents::Unsupported(error) => unsupported = unsupported.or(Some(error)),
-                Contents::Other => others.push(path),
+                Ok(Contents::Recording) => recording = recording.or(Some(path)),
+                Ok(other @ (Contents::Detcd | Contents::Other)) => {
+                    if matches!(other, Contents::Detcd) {
+                        detcd_log.get_or_insert(LogError::Detcd(path.clone()));
+                    }
+                    skipped.push(Skipped { path, reason: SkipReason::NotALog });
+                }
+                Err(error) => unread.push(error),
             }
         }
 
         let Some(log) = first_log else {
+            let unsupported = unread.into_iter().next().or(detcd_log);
             return read_recordings(disk, paths, unsupported, on_skipped).await;
         };
-        if let Some(error) = unsupported {
-            return Err(error.into());
+        if let Some(recording) = recording {
+            return Err(LogError::Mixed { log, recording }.into());
         }
-        for path in others {
-            match recording::read(disk, slice::from_ref(&path), |_| {}).await {
-                Ok(_) => return Err(LogError::Mixed { log, recording: path }.into()),
-                Err(error @ ReadError::Io { .. }) => return Err(error.into()),
-                Err(_) => on_skipped(Skipped { path, reason: SkipReason::NotALog }),
-            }
-        }
-        Ok(Input::EtcdLogs(Box::new(EtcdLogs::of(excerpts, &mut on_skipped)?)))
+        skipped.into_iter().for_each(&mut on_skipped);
+        Ok(Input::EtcdLogs(EtcdLogs::of_clusters(excerpts, &unread, &mut on_skipped)?))
     }
 
-    /// Returns the timeline.
-    pub fn into_timeline(self) -> Timeline {
+    /// Returns the timeline of each cluster. There is at least one.
+    pub fn into_timelines(self) -> Vec<Timeline> {
         match self {
-            Input::Recordings(recorded) => build_timeline(&merge(&recorded, &diagnose(&recorded))),
-            Input::EtcdLogs(logs) => logs.timeline,
-        }
-    }
-}
-
-/// Replaces each nonempty directory with its entries.
-async fn files_at(disk: &dyn Disk, paths: &[PathBuf]) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for path in paths {
-        match disk.list(path).await {
-            Ok(names) if !names.is_empty() => {
-                files.extend(names.iter().map(|name| path.join(name)))
+            Input::Recordings(recorded) => {
+                vec![build_timeline(&merge(&recorded, &diagnose(&recorded)))]
             }
-            Ok(_) | Err(_) => files.push(path.clone()),
+            Input::EtcdLogs(clusters) => clusters.into_iter().map(|logs| logs.timeline).collect(),
         }
     }
-    files
 }
 
 /// An `unsupported` log matters only if there are no recordings, since `local-cluster` keeps the

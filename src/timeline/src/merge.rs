@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Syncs that take longer than this are shown as stalls.
-const SLOW_SYNC: Duration = Duration::from_millis(100);
+pub(crate) const SLOW_SYNC_NANOS: u64 = 100_000_000;
 /// A member that rejects clients for less than this long is assumed to be starting up or shutting
 /// down.
 const NOT_SERVING_MIN_US: u64 = 3 * SECOND;
@@ -83,7 +83,7 @@ pub fn merge(observations: &Observations, diagnosis: &Diagnosis) -> Record {
         isolations,
         stalled_commits: diagnosis.stalled_commits.iter().map(|one| since(start, one)).collect(),
         failed_writes,
-        slow_sync: u64::try_from(SLOW_SYNC.as_nanos()).expect("duration should fit in u64"),
+        slow_sync: SLOW_SYNC_NANOS,
         end: (end - start) * 1_000,
         wall_us: Some(start),
         ..Record::default()
@@ -91,7 +91,7 @@ pub fn merge(observations: &Observations, diagnosis: &Diagnosis) -> Record {
 }
 
 /// Converts a wall-clock period to offsets from `start`.
-fn since(start: WallMicros, period: &Period) -> Period {
+pub(crate) fn since(start: WallMicros, period: &Period) -> Period {
     period.start.saturating_sub(start)..period.end.saturating_sub(start)
 }
 
@@ -129,7 +129,7 @@ fn alarms(observations: &Observations) -> Vec<CommitStall> {
 }
 
 /// A time without its fraction of a second, such as `2026-12-17T19:34:23Z`.
-fn utc_seconds(at: WallMicros) -> String {
+pub(crate) fn utc_seconds(at: WallMicros) -> String {
     format!("{:.19}Z", utc(at))
 }
 

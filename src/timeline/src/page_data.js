@@ -79,6 +79,9 @@ function indexAt(lane, at) {
 // The data has durable indexes only if a guarantee about the logs was broken.
 const SHOWS_DURABLE = data.members.some((lane) => lane.durable.length);
 
+// etcd logs no commit or applied index.
+const SHOWS_INDEXES = !data.is_lower_bound;
+
 function durableAt(lane, at) {
   const i = lastUpTo(lane.durable, at, (point) => point[0]);
   return i < 0 ? 0 : lane.durable[i][1];
@@ -200,8 +203,12 @@ const totalLength = (periods) => periods.reduce((sum, period) => sum + lasted(pe
 
 // Describes the longest outage and totals the rest.
 function outageSummary() {
-  if (!data.outages.length) return "No outage was seen.";
+  const unread = data.unread.map((why) => `Incomplete, so outages may be missing: ${why}.`);
+  if (!data.outages.length) return unread.join(" ") || "No outage was seen.";
+  return [...unread, longestOutage()].join(" ");
+}
 
+function longestOutage() {
   const longest = data.outages.reduce((one, other) => lasted(other) > lasted(one) ? other : one);
   const until = longest.to >= data.end ? "the end" : shortMoment(longest.to);
   const bound = data.is_lower_bound ? "at least " : "";

@@ -6,8 +6,8 @@ const canvas = element("canvas"), overview = element("overview");
 let longestName, NAMES, lanes;
 
 // The width of the right margin, and the heights of the rows, in CSS pixels.
-const RIGHT = 20, AXIS = 26, LEADER_BAR = 24, FAULT = 19, ROLE = 24, CURVE = 38, DISK = 14;
-const OUTAGE = 20, GAP = 12, CALL = 18, LIFELINE = 64;
+const RIGHT = 20, AXIS = 26, LEADER_BAR = 24, FAULT = 19, ROLE = 24, DISK = 14;
+const CURVE = SHOWS_INDEXES ? 38 : 8, OUTAGE = 20, GAP = 12, CALL = 18, LIFELINE = 64;
 
 // The visible period, the time under the cursor, and the selected position in the list of events.
 const view = { from: 0, to: END, at: null, chosen: -1 };
@@ -303,7 +303,7 @@ function drawMember(pen, lane, member, patterns) {
     label(pen, texts, place, top + ROLE / 2, colours.ink, colours.paper);
   }
 
-  drawCurves(pen, lane, top + ROLE + 4);
+  if (SHOWS_INDEXES) drawCurves(pen, lane, top + ROLE + 4);
   // The last known indexes of an absent member are stale.
   pen.fillStyle = colours.paper;
   for (const span of lane.spans) {
@@ -462,8 +462,8 @@ function drawNames(pen) {
     const top = lanes.members[member];
     name(lane.name, top + ROLE / 2, colours.ink, "700 ");
     const [first, row] = SHOWS_DURABLE ? [8, 11] : [11, 15];
-    name("commit", top + ROLE + first, colours.commit);
-    name("applied", top + ROLE + first + row, colours.applied);
+    if (SHOWS_INDEXES) name("commit", top + ROLE + first, colours.commit);
+    if (SHOWS_INDEXES) name("applied", top + ROLE + first + row, colours.applied);
     if (SHOWS_DURABLE) name("durable", top + ROLE + first + 2 * row, colours.warn);
     if (lane.stalls.length) name("slow syncs", top + ROLE + CURVE + 5, colours.stall);
   });

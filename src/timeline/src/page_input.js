@@ -53,7 +53,7 @@ function selectTime(at) {
     const figures = isUp(span) ? [span.term || "", index[1], index[2]] : ["", "", ""];
     const isPaused = lane.pauses.some(([from, to]) => from <= at && at <= to);
     const role = isPaused ? "paused" : span ? roleOf(span) : "";
-    const cells = [lane.name, role, ...figures];
+    const cells = [lane.name, role, ...figures.slice(0, SHOWS_INDEXES ? 3 : 1)];
     if (SHOWS_DURABLE) cells.push(durableAt(lane, at));
     cells.forEach((text) => row.insertCell().textContent = text);
     return row;
@@ -107,7 +107,7 @@ function tooltipAt(px, py) {
     const [, commit, applied] = indexAt(lane, at);
     lines.push(`${lane.name}: ${roleAndTerm(span)}` +
       `\n${moment(span.from)} for ${length(span.to - span.from)}` +
-      (isUp(span) ? `\ncommit ${commit}, applied ${applied}` : "") +
+      (SHOWS_INDEXES && isUp(span) ? `\ncommit ${commit}, applied ${applied}` : "") +
       (SHOWS_DURABLE ? `, durable ${durableAt(lane, at)}` : ""));
     for (const [from, to] of lane.stalls) {
       if (near(from, to)) lines.push(`fsync took ${length(to - from)}`);
@@ -398,6 +398,9 @@ function begin() {
   describe();
   fillKinds();
   fitColumns();
+  if (!SHOWS_INDEXES) {
+    for (const head of [...element("state").tHead.rows[0].cells].slice(3)) head.remove();
+  }
   if (SHOWS_DURABLE) {
     const head = document.createElement("th");
     head.scope = "col";

@@ -2,7 +2,7 @@
 //! without any text parsing.
 
 use detcd_env::recorder::Event;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// A moment, in nanoseconds since the record began.
@@ -238,4 +238,9 @@ pub struct Record {
     /// Whether events may be late or missing, as in etcd's logs. Outages then lasted at least as
     /// long as they appear to.
     pub is_lower_bound: bool,
+    /// The only periods, in microseconds, in which a lack of leaders in `events` means that the
+    /// cluster had none. `None` if it always does.
+    pub proven_leaderless: Option<Vec<Range<u64>>>,
+    /// The numbers of the faults whose evidence ends without showing a recovery.
+    pub unresolved_faults: BTreeSet<usize>,
 }

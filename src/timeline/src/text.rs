@@ -1,7 +1,7 @@
 //! Prints the timeline as text for a terminal: what happened, in order.
 
 use crate::timeline::{
-    LEADER_TRANSFER_MAX, MarkKind, Micros, Outage, Timeline, ViolationMarker, pluralize,
+    END_MARGIN, LEADER_TRANSFER_MAX, MarkKind, Micros, Outage, Timeline, ViolationMarker, pluralize,
 };
 use detcd_env::escape::printable;
 use detcd_env::utc;
@@ -139,7 +139,11 @@ fn causes(out: &mut String, timeline: &Timeline) {
         return;
     }
     for fault in &timeline.faults {
-        let state = if fault.to >= timeline.end { "STILL OPEN" } else { "over" };
+        let state = match fault.is_unresolved {
+            true if fault.to + END_MARGIN < timeline.end => "END UNKNOWN",
+            false if fault.to < timeline.end => "over",
+            true | false => "STILL OPEN",
+        };
         let since = format_time(timeline, fault.from);
         line(out, format_args!("fault from {since}, {state}: {}", fault.text()));
     }
@@ -147,10 +151,8 @@ fn causes(out: &mut String, timeline: &Timeline) {
 
 /// Adds the leaderless periods and the outcomes of requests during them.
 fn leaders(out: &mut String, timeline: &Timeline) {
-    if timeline.leaderships.iter().all(|leadership| leadership.member.is_none()) {
-        if timeline.is_lower_bound {
-            return line(out, format_args!("no change of leader was logged"));
-        }
+    let has_leader = timeline.leaderships.iter().any(|leadership| leadership.member.is_some());
+    if !has_leader && !timeline.is_lower_bound {
         let verb = if timeline.wall_us.is_some() { "seen" } else { "elected" };
         return line(out, format_args!("no leader was {verb}"));
     }
@@ -172,7 +174,10 @@ fn leaders(out: &mut String, timeline: &Timeline) {
 
 /// Prints the outages and the periods of degraded service, each with its reason.
 fn outages(out: &mut String, timeline: &Timeline) {
-    if timeline.outages.is_empty() {
+    for reason in &timeline.unread {
+        line(out, format_args!("INCOMPLETE, so faults and outages may be missing: {reason}"));
+    }
+    if timeline.outages.is_empty() && timeline.unread.is_empty() {
         line(out, format_args!("no outage was seen"));
     }
 

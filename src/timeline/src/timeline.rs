@@ -8,6 +8,9 @@ pub type Micros = u64;
 /// Shorter leaderless periods count as leadership transfers rather than outages.
 pub(crate) const LEADER_TRANSFER_MAX: Micros = 10_000;
 
+/// The logs of a cluster end at slightly different times, so this close to the end is the end.
+pub(crate) const END_MARGIN: Micros = 2_000_000;
+
 /// A failure's page initially shows at least this much time before the violation.
 const FOCUS_MIN: Micros = 100_000;
 
@@ -22,8 +25,11 @@ pub struct Timeline {
     pub wall_us: Option<u64>,
     /// Whether outages and leaderless periods may have been longer than they appear.
     pub(crate) is_lower_bound: bool,
+    /// Why some of the input could not be read. If there is any, faults and outages may be missing.
+    pub unread: Vec<String>,
     pub(crate) members: Vec<Lane>,
-    /// Consecutive periods that cover the whole timeline, each with one leader or with none.
+    /// Sorted periods, each with one leader or with none. They cover the whole timeline, except
+    /// where etcd's logs show neither.
     pub leaderships: Vec<Leadership>,
     /// Sorted, disjoint periods when no member could serve writes.
     pub outages: Vec<Outage>,
@@ -127,7 +133,7 @@ pub struct Outage {
     pub(crate) explanation: String,
     /// Whether only a minority of members observed the outage, in which case the others may still
     /// have been serving clients.
-    pub(crate) is_partial: bool,
+    pub is_partial: bool,
 }
 
 /// A fault and its duration.
@@ -138,6 +144,8 @@ pub(crate) struct FaultBand {
     pub(crate) class: String,
     pub(crate) description: String,
     pub(crate) evidence: Option<String>,
+    /// Whether the fault may have continued after `to`.
+    pub(crate) is_unresolved: bool,
     pub(crate) members: Vec<usize>,
 }
 
@@ -219,11 +227,11 @@ impl Timeline {
     }
 
     /// The start and end of each period without a leader that came after the first election and
-    /// lasted at least `duration_min`.
+    /// lasted at least `duration_min`. etcd's logs may begin long after that election.
     pub(crate) fn leaderless(&self, duration_min: Micros) -> Vec<(Micros, Micros)> {
         self.leaderships
             .iter()
-            .skip_while(|period| period.member.is_none())
+            .skip_while(|period| period.member.is_none() && !self.is_lower_bound)
             .filter(|period| period.member.is_none() && period.to - period.from >= duration_min)
             .map(|period| (period.from, period.to))
             .collect()

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 #[derive(Args)]
 pub(super) struct FromRecordingArgs {
-    /// Flight recordings or data directories, or the JSON logs of etcd 3.5 to 3.7
+    /// Flight recordings or data directories, or the JSON logs of etcd 3.4 to 3.7
     paths: Vec<PathBuf>,
     /// The timeout_ms of the real clients, which recordings do not include. For etcd logs that
     /// include no startup, also the cluster's election_ms and heartbeat_ms

@@ -2,7 +2,7 @@
 //! logs, as text and as an HTML page.
 
 use crate::local_error::prefixed;
-use anyhow::Result;
+use anyhow::{Result, bail, ensure};
 use clap::Args;
 use detcd_env::RealDisk;
 use detcd_env::escape::printable;
@@ -19,7 +19,7 @@ use std::path::PathBuf;
 #[group(skip)]
 pub(crate) struct Timeline {
     /// Data directories or their parent, copied flight directories or their files, or a file
-    /// written by `detcdctl timeline --save`. For etcd 3.5 to 3.7, JSON logs or their directory.
+    /// written by `detcdctl timeline --save`. For etcd 3.4 to 3.7, JSON logs or their directory.
     #[arg(value_name = "DIR|FILE", required = true)]
     recordings: Vec<PathBuf>,
     /// Also write the timeline as a self-contained HTML page.
@@ -31,7 +31,8 @@ pub(crate) struct Timeline {
 ///
 /// # Errors
 ///
-/// Fails with the path and the cause if a file can't be read or written.
+/// Fails with the path and the cause if a file can't be read or written. If only some of
+/// etcd's logs are unreadable, it prints what the others show first.
 pub(crate) async fn run(args: &Timeline) -> Result<()> {
     if let Some(path) = &args.page {
         PAGE_FILE.check(path, &args.recordings).map_err(|error| prefixed(path.display(), error))?;
@@ -45,20 +46,32 @@ pub(crate) async fn run(args: &Timeline) -> Result<()> {
             let text = printable(&error.to_string());
             anyhow::Error::new(error).context(text)
         })?;
-    let timeline = input.into_timeline();
+    let timelines = input.into_timelines();
 
-    let mut text = render_text(&timeline);
-    if let Some(path) = &args.page {
+    let mut text = Vec::from_iter(timelines.iter().map(render_text)).join("\n");
+    if let Some(path) = &args.page
+        && let [timeline] = &timelines[..]
+    {
         let display_path = printable(&path.to_string_lossy());
         PAGE_FILE
-            .write(path, &args.recordings, &page(&timeline))
+            .write(path, &args.recordings, &page(timeline))
             .map_err(|error| prefixed(&display_path, error))?;
         text.push_str(&format!("page: {display_path}\n"));
     }
 
     match io::stdout().lock().write_all(text.as_bytes()) {
         // The reader closed the pipe.
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        printed => printed.map_err(|error| prefixed("cannot write output", error)),
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
+        printed => printed.map_err(|error| prefixed("cannot write output", error))?,
     }
+
+    if let Some(reason) = timelines.iter().flat_map(|timeline| &timeline.unread).next() {
+        bail!("the timeline is incomplete: {}", printable(reason));
+    }
+    ensure!(
+        args.page.is_none() || timelines.len() == 1,
+        "no page was written, because the logs are from {} clusters; pass the logs of one",
+        timelines.len()
+    );
+    Ok(())
 }

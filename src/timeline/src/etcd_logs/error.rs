@@ -6,12 +6,27 @@ use std::path::PathBuf;
 /// An error reading etcd logs, with an operator-facing message.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// Reading failed in the middle of a log.
+    /// Reading or decompressing a file failed.
     #[error("{0}: {1}")]
     Io(PathBuf, io::Error),
+    /// The file is in the named format, which may hold a log.
+    #[error("{0}: the {1} format is not read; convert the file to plain text or gzip")]
+    Opaque(PathBuf, &'static str),
+    /// The directory is nested too deeply.
+    #[error("{0}: only {1} levels of directories are searched; pass this one separately")]
+    TooDeep(PathBuf, usize),
+    /// The search ended in this directory.
+    #[error("{0}: the search ended after {1} files; pass only the directories with etcd's logs")]
+    TooManyFiles(PathBuf, usize),
     /// The log was written with `--log-format console`.
     #[error("{0}: this log is in console format; only etcd's JSON format (the default) is read")]
     Console(PathBuf),
+    /// The log was written by capnslog, the default logger before etcd 3.5.
+    #[error(
+        "{0}: this log is in the text format of etcd 3.4 and earlier; only JSON (`--logger zap`) \
+         is read"
+    )]
+    Capnslog(PathBuf),
     /// The log was written by detcd.
     #[error(
         "{0}: this is a log of detcd, not of etcd; pass the member's flight recording \
@@ -34,13 +49,7 @@ pub enum LogError {
          member, or use `kubectl logs --prefix`"
     )]
     Interleaved(PathBuf),
-    /// These logs state different cluster IDs. They may be the same file.
-    #[error(
-        "the logs are from different clusters, or from before and after a restore: {0} has \
-         cluster ID {1:x}, and {2} has {3:x}"
-    )]
-    SeveralClusters(PathBuf, u64, PathBuf, u64),
-    /// The logs exceed a limit on what is kept in memory.
+    /// The logs exceed a limit on memory or time.
     #[error(
         "{path}: the logs contain more than {limit} {what}; save a shorter period, for example \
          with `journalctl --since --until`"
@@ -49,7 +58,7 @@ pub enum LogError {
         /// The file in which the limit was reached.
         path: PathBuf,
         /// The limit.
-        limit: usize,
+        limit: u64,
         /// What is limited.
         what: &'static str,
     },

@@ -1,137 +1,185 @@
-//! Reads a log file, and splits it into the excerpts of individual members.
+//! Collects the facts in a file, and splits them into the excerpts of individual members.
 
 use super::error::LogError;
-use super::line::{self, Entry, Line, LogEvent, MemberId};
+use super::fact::{Fact, LogEvent, MemberId, Source};
+use super::line::{self, Entry, Line};
+use super::records::{FILE_BYTES_MAX, Record, Records};
 use crate::periods::SECOND;
 use crate::recording::{UnreadLines, WallMicros};
-use detcd_env::text;
+use detcd_env::flight;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead, BufReader, Read};
-use std::path::{Path, PathBuf};
+use std::io::Read;
+use std::mem::discriminant;
+use std::path::Path;
+use std::sync::Arc;
 
-/// Longer lines are skipped. A file without a log line in this many bytes is not a log.
-const LINE_BYTES_MAX: u64 = 1 << 20;
 /// The maximum number of events in a file. Other lines take almost no memory.
-const EVENTS_MAX: usize = 1_000_000;
+const EVENTS_MAX: u64 = 1_000_000;
 
 /// What a file contains.
 pub(crate) enum Contents {
     /// The JSON lines of etcd, and the damaged lines among them.
     Log(Vec<Excerpt>, Option<UnreadLines>),
-    /// A log that cannot be used.
-    Unsupported(LogError),
-    /// Anything else, including a file that cannot be read.
+    /// A flight recording of detcd.
+    Recording,
+    /// A log of detcd.
+    Detcd,
+    /// Anything else.
     Other,
 }
 
 /// Consecutive lines of one member.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Excerpt {
-    pub(super) path: PathBuf,
+    pub(super) path: Arc<Path>,
+    /// The pod, container or host.
     pub(super) label: Option<String>,
     /// The IDs with which the lines identify their writer. After [`read`], there is at most one.
     pub(super) writers: BTreeSet<MemberId>,
-    pub(super) clusters: BTreeSet<u64>,
+    pub(super) cluster: Option<u64>,
     pub(super) has_info: bool,
-    /// When the member logged anything, with at most two entries per second.
+    /// When the member logged anything, with at most two entries per second. Never empty.
     pub(super) times: Vec<WallMicros>,
-    pub(super) events: Vec<(WallMicros, LogEvent)>,
+    pub(super) facts: Vec<Fact>,
+    /// The last of the startup lines, if the excerpt begins with one.
+    startup_step: Option<usize>,
 }
 
-/// Whether `source` is a log, even one in an unsupported format. This reads only its beginning.
+/// Whether `source` is a log, even one that cannot be used.
 pub fn is_log(source: impl Read) -> bool {
-    !matches!(read(Path::new(""), &mut source.take(LINE_BYTES_MAX)), Ok(Contents::Other))
+    !matches!(read(Path::new(""), source), Ok(Contents::Other))
 }
 
-/// Reads a file or pipe of any size. `path` names it in messages.
-pub(crate) fn read(path: &Path, source: &mut dyn Read) -> Result<Contents, LogError> {
-    let mut reader = BufReader::new(text::decode(source));
-    let mut by_label: BTreeMap<Option<String>, Vec<Excerpt>> = BTreeMap::new();
-    let mut has_console_lines = false;
+/// Reads a file or pipe. An error means that it may hold a log of etcd that cannot be read.
+pub(crate) fn read(path: &Path, source: impl Read) -> Result<Contents, LogError> {
+    let mut records = Records::new(path, source, FILE_BYTES_MAX)?;
+    let mut splitter = Splitter::new(path);
+    let mut unsupported = None;
     let mut damaged: Option<UnreadLines> = None;
-    let mut event_count = 0;
-    let mut size_bytes = 0;
+    let mut has_detcd_lines = false;
 
-    let mut bytes = Vec::new();
-    for number in 1.. {
-        bytes.clear();
-        match reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes) {
-            Ok(0) => break,
-            Ok(length) => size_bytes += length as u64,
-            Err(_) if by_label.is_empty() => break,
-            Err(error) => return Err(LogError::Io(path.into(), error)),
+    while let Some(Record { line, label, text }) = records.read()? {
+        if line == 1 && flight::line::Line::from_text(&text).is_some() {
+            return Ok(Contents::Recording);
         }
-
-        match line::parse(&String::from_utf8_lossy(&bytes)) {
+        match line::parse(&text) {
             Line::Etcd(entry) => {
-                event_count += usize::from(entry.event.is_some());
-                add(by_label.entry(entry.label.clone()).or_default(), entry);
+                splitter.add(line, label, entry);
             }
-            Line::Detcd => return Ok(Contents::Unsupported(LogError::Detcd(path.into()))),
-            unread @ (Line::Console | Line::Damaged) => {
-                has_console_lines |= matches!(unread, Line::Console);
-                damaged.get_or_insert(UnreadLines { count: 0, first: number }).count += 1;
+            unread @ (Line::Console | Line::Capnslog | Line::Damaged) => {
+                damaged.get_or_insert(UnreadLines { count: 0, first: line }).count += 1;
+                if matches!(unread, Line::Console) {
+                    unsupported = Some(LogError::Console(path.into()));
+                } else if matches!(unread, Line::Capnslog) {
+                    unsupported = Some(LogError::Capnslog(path.into()));
+                }
             }
+            Line::Detcd => has_detcd_lines = true,
             Line::Other => {}
         }
 
-        if event_count > EVENTS_MAX {
-            return Err(LogError::TooLarge {
-                path: path.into(),
-                limit: EVENTS_MAX,
-                what: "events",
+        if splitter.fact_count > EVENTS_MAX {
+            let path = path.into();
+            return Err(LogError::TooLarge { path, limit: EVENTS_MAX, what: "events" });
+        }
+    }
+
+    let has_facts = splitter.fact_count > 0;
+    let excerpts = splitter.finish()?;
+    match unsupported {
+        Some(error) if !has_facts => Err(error),
+        _ if !excerpts.is_empty() => Ok(Contents::Log(excerpts, damaged)),
+        _ if has_detcd_lines => Ok(Contents::Detcd),
+        _ => Ok(Contents::Other),
+    }
+}
+
+/// Splits the lines of one file into excerpts.
+pub(super) struct Splitter {
+    path: Arc<Path>,
+    by_label: BTreeMap<Option<String>, Vec<Excerpt>>,
+    fact_count: u64,
+}
+
+impl Splitter {
+    pub(super) fn new(path: &Path) -> Splitter {
+        Splitter { path: path.into(), by_label: BTreeMap::new(), fact_count: 0 }
+    }
+
+    /// Adds a line to the last excerpt, or to a new one if it may belong to another member. Time
+    /// jumps back where logs were concatenated, and a replaced member starts with a new ID.
+    pub(super) fn add(&mut self, line: usize, label: Option<String>, entry: Entry) {
+        let excerpts = self.by_label.entry(label.clone()).or_default();
+        let last = excerpts.last().filter(|last| Some(&(entry.at + SECOND)) >= last.times.last());
+        let previous_step = last.and_then(|last| last.startup_step);
+        let is_launch = entry
+            .startup_step
+            .is_some_and(|step| previous_step.is_none_or(|previous| step <= previous));
+        if last.is_none() || is_launch {
+            excerpts.push(Excerpt {
+                path: self.path.clone(),
+                label: label.or_else(|| pod_name(&self.path)),
+                writers: BTreeSet::new(),
+                cluster: None,
+                has_info: false,
+                times: Vec::new(),
+                facts: Vec::new(),
+                startup_step: None,
             });
         }
-        if by_label.is_empty() && size_bytes >= LINE_BYTES_MAX {
-            break;
+        let excerpt = excerpts.last_mut().expect("an excerpt was just added if there was none");
+
+        excerpt.writers.extend(entry.writer);
+        excerpt.cluster = excerpt.cluster.or(entry.cluster);
+        excerpt.has_info |= entry.is_info;
+        excerpt.startup_step = entry.startup_step.or(excerpt.startup_step);
+        let event = entry.event.filter(|event| !is_repeated(event, entry.at, &excerpt.facts));
+        for event in is_launch.then_some(LogEvent::Launched).into_iter().chain(event) {
+            self.fact_count += 1;
+            let source = Source { path: self.path.clone(), line };
+            excerpt.facts.push(Fact { at: entry.at, event, source });
+        }
+        match &mut excerpt.times[..] {
+            [.., before, last] if entry.at < *before + SECOND => *last = entry.at.max(*last),
+            _ => excerpt.times.push(entry.at),
         }
     }
 
-    // A console log may contain JSON lines from etcd's embedded client, but no events in them.
-    if has_console_lines && event_count == 0 {
-        return Ok(Contents::Unsupported(LogError::Console(path.into())));
-    }
-    if by_label.is_empty() {
-        return Ok(Contents::Other);
-    }
-    let mut excerpts = Vec::new();
-    for (label, parts) in by_label {
-        let parts = attribute(parts).ok_or_else(|| LogError::Interleaved(path.into()))?;
-        let labeled = |part| Excerpt { path: path.into(), label: label.clone(), ..part };
-        excerpts.extend(parts.into_iter().map(labeled));
-    }
-    Ok(Contents::Log(excerpts, damaged))
-}
-
-/// Adds a line to the last excerpt, or to a new one if it may belong to another member. Time jumps
-/// back where logs were concatenated, and a replaced member starts with a new ID.
-fn add(excerpts: &mut Vec<Excerpt>, entry: Entry) {
-    let last_at = excerpts.last().and_then(|excerpt| excerpt.times.last());
-    let is_continued = last_at.is_some_and(|last_at| entry.at + SECOND >= *last_at)
-        && !matches!(entry.event, Some(LogEvent::Starting { .. }));
-    if !is_continued {
-        excerpts.push(Excerpt::default());
-    }
-    let excerpt = excerpts.last_mut().expect("an excerpt was just added if there was none");
-
-    excerpt.writers.extend(entry.writer);
-    excerpt.clusters.extend(entry.cluster);
-    excerpt.has_info |= entry.is_info;
-    excerpt.events.extend(entry.event.map(|event| (entry.at, event)));
-    match &mut excerpt.times[..] {
-        [.., before, last] if entry.at < *before + SECOND => *last = entry.at.max(*last),
-        _ => excerpt.times.push(entry.at),
+    /// Returns the excerpts, with their writers wherever the file shows them.
+    pub(super) fn finish(self) -> Result<Vec<Excerpt>, LogError> {
+        let mut all = Vec::new();
+        for mut excerpts in self.by_label.into_values() {
+            if excerpts.iter().any(|excerpt| excerpt.writers.len() > 1) {
+                return Err(LogError::Interleaved(self.path.to_path_buf()));
+            }
+            attribute(&mut excerpts);
+            all.extend(excerpts);
+        }
+        Ok(all)
     }
 }
 
-/// Gives the excerpts of one file and label their writers. Returns `None` if they are interleaved.
-fn attribute(mut excerpts: Vec<Excerpt>) -> Option<Vec<Excerpt>> {
-    if excerpts.iter().any(|excerpt| excerpt.writers.len() > 1) {
-        return None;
-    }
+/// Whether an event that etcd logs for every request has just been recorded.
+fn is_repeated(event: &LogEvent, at: WallMicros, facts: &[Fact]) -> bool {
+    let mut recent = facts.iter().rev().take_while(|fact| at < fact.at + SECOND);
+    matches!(
+        event,
+        LogEvent::NoLeader | LogEvent::RejectedByAlarm(_) | LogEvent::HandshakeFailed { .. }
+    ) && recent.any(|fact| discriminant(&fact.event) == discriminant(event))
+}
 
-    // A process logs its ID only some lines after startup, and not at all if it fails before that.
-    // Such an excerpt belongs with its neighbor, unless time jumps back between the two.
+/// The kubelet writes `NAMESPACE_POD_UID/CONTAINER/RESTARTS.log`.
+fn pod_name(path: &Path) -> Option<String> {
+    let (restarts, _) = path.file_name()?.to_str()?.split_once(".log")?;
+    restarts.parse::<u32>().ok()?;
+    let directory = path.parent()?.parent()?.file_name()?.to_str()?;
+    let [_, pod, _] = directory.split('_').collect::<Vec<_>>()[..] else { return None };
+    Some(pod.to_string())
+}
+
+/// A process logs its ID only some lines after startup, and not at all if it fails before that.
+/// Such an excerpt belongs with its neighbor, unless time jumps back between the two.
+fn attribute(excerpts: &mut [Excerpt]) {
     for later in 1..excerpts.len() {
         if excerpts[later].writers.is_empty() && is_in_order(&excerpts[later - 1..=later]) {
             excerpts[later].writers = excerpts[later - 1].writers.clone();
@@ -142,7 +190,6 @@ fn attribute(mut excerpts: Vec<Excerpt>) -> Option<Vec<Excerpt>> {
             excerpts[later - 1].writers = excerpts[later].writers.clone();
         }
     }
-    Some(excerpts)
 }
 
 fn is_in_order(pair: &[Excerpt]) -> bool {

@@ -1,36 +1,87 @@
 //! Turns the events in etcd's logs into those that a timeline shows for each member.
 
-use super::line::{LogEvent, MemberId};
+use super::fact::{Fact, LogEvent, MemberId, cite};
+use super::finding::{Fault, Finding};
 use super::member::Member;
-use crate::diagnosis::Diagnosis;
+use crate::diagnosis::{CauseKind, Diagnosis};
 use crate::periods::SECOND;
-use crate::record::{EventKind, TimedEvent};
+use crate::record::{EventKind, ExitCause, TimedEvent};
 use crate::recording::WallMicros;
 use crate::timeline::format_duration;
 use detcd_env::recorder::{Event, RoleName};
+use std::path::Path;
 use std::time::Duration;
 
-/// Returns the events of all members, in no particular order.
-pub(super) fn events(members: &[Member], diagnosis: &Diagnosis) -> Vec<TimedEvent> {
-    let mut lanes = Lanes { members, diagnosis, events: Vec::new() };
+/// Returns the faults and the events of all members, in order. Citations are relative to `root`.
+pub(super) fn events(
+    members: &[Member],
+    findings: &[Finding],
+    diagnosis: &Diagnosis,
+    root: &Path,
+) -> Vec<TimedEvent> {
+    let mut lanes = Lanes { members, findings, diagnosis, events: Vec::new() };
+    for (number, finding) in findings.iter().enumerate() {
+        lanes.fault(number, finding, root);
+    }
     lanes.first_leader();
     for member in 0..members.len() {
         lanes.own_log(member);
     }
     lanes.reported_leaders();
+    lanes.events.sort_by_key(|event| event.at);
     lanes.events
 }
 
 struct Lanes<'a> {
     members: &'a [Member],
+    findings: &'a [Finding],
     diagnosis: &'a Diagnosis,
     events: Vec<TimedEvent>,
 }
 
 impl Lanes<'_> {
-    fn push(&mut self, at: WallMicros, member: usize, kind: EventKind) {
+    fn push(&mut self, at: WallMicros, member: impl Into<Option<usize>>, kind: EventKind) {
         let at = at.saturating_sub(self.diagnosis.start).saturating_mul(1_000);
-        self.events.push(TimedEvent { at, member: Some(member), kind });
+        self.events.push(TimedEvent { at, member: member.into(), kind });
+    }
+
+    /// Adds a fault, and its effect on the members' lanes.
+    fn fault(&mut self, number: usize, finding: &Finding, root: &Path) {
+        let Finding { period, evidence, facts, .. } = finding;
+        // The fault may have the timestamp of the member's last line, and must follow that line.
+        let after_start = (period.start + 1).min(period.end);
+        match finding.fault {
+            Fault::Member(CauseKind::Paused, member) => {
+                self.push(period.start, member, EventKind::Paused);
+                self.push(period.end, member, EventKind::Resumed);
+            }
+            Fault::Member(CauseKind::Down, member) => {
+                self.push(after_start, member, EventKind::Exited(ExitCause::Unknown));
+                if period.end < self.diagnosis.end {
+                    self.push(period.end, member, EventKind::Unobserved);
+                }
+            }
+            Fault::Member(CauseKind::Unreachable { .. }, member) => {
+                self.push(after_start, member, EventKind::Unobserved);
+            }
+            // Its last leader may or may not have remained one.
+            Fault::NoLeader(_) => {
+                for member in (0..self.members.len()).filter(|one| !self.members[*one].has_log()) {
+                    self.push(after_start, member, EventKind::Unobserved);
+                }
+            }
+            Fault::Member(..) | Fault::Links(..) | Fault::Alarm(_) => {}
+        }
+
+        let kind = EventKind::Fault {
+            number,
+            class: finding.class(),
+            description: finding.describe(&self.diagnosis.member_list),
+            evidence: Some(format!("{evidence} {}", cite(facts, root))),
+            members: finding.members(),
+        };
+        self.push(period.start, None, kind);
+        self.push(period.end, None, EventKind::FaultEnded { number });
     }
 
     fn push_role(&mut self, at: WallMicros, member: usize, term: u64, leader: MemberId) {
@@ -43,9 +94,9 @@ impl Lanes<'_> {
         let id = self.members[member].id.unwrap_or(0);
         let mut last_role = None;
         let mut last_late_heartbeat = 0;
-        for (at, event) in self.members[member].events() {
+        for Fact { at, event, .. } in self.members[member].facts() {
             let event = match *event {
-                LogEvent::Starting { .. } => {
+                LogEvent::Launched => {
                     last_role = None;
                     self.push(*at, member, EventKind::Started);
                     continue;
@@ -59,6 +110,10 @@ impl Lanes<'_> {
                 LogEvent::Leader { new: Some(leader), term, .. } => {
                     last_role = None;
                     self.push_role(*at, member, term, leader);
+                    continue;
+                }
+                LogEvent::SteppedDown => {
+                    self.push(*at, member, EventKind::Note("has no active quorum".to_string()));
                     continue;
                 }
                 LogEvent::PeerInactive { peer, .. } => Event::PeerLost { peer },
@@ -89,7 +144,7 @@ impl Lanes<'_> {
                 continue;
             };
             let mut first_term = None;
-            for (_, event) in &process.events {
+            for Fact { event, .. } in &process.facts {
                 match *event {
                     LogEvent::Term(term) | LogEvent::Role { term, .. } => {
                         first_term.get_or_insert(term);
@@ -104,9 +159,9 @@ impl Lanes<'_> {
             }
         }
 
-        let events = self.members.iter().flat_map(Member::events);
-        let changes = events.filter(|(_, event)| matches!(event, LogEvent::Leader { .. }));
-        let first_change = changes.map(|(at, _)| *at).min();
+        let facts = self.members.iter().flat_map(Member::facts);
+        let changes = facts.filter(|fact| matches!(fact.event, LogEvent::Leader { .. }));
+        let first_change = changes.map(|fact| fact.at).min();
 
         claims.sort_unstable();
         for (at, member, term, leader) in claims {
@@ -118,7 +173,7 @@ impl Lanes<'_> {
 
     /// The logs of followers show a leader even if its own log does not.
     fn reported_leaders(&mut self) {
-        for (at, event) in self.members.iter().flat_map(Member::events) {
+        for Fact { at, event, .. } in self.members.iter().flat_map(Member::facts) {
             if let LogEvent::Leader { new: Some(leader), term, .. } = *event {
                 self.reported_leader(*at, term, leader);
             }
@@ -129,17 +184,15 @@ impl Lanes<'_> {
         let Some(&member) = self.diagnosis.member_list.ids.get(&leader) else { return };
 
         // A delayed heartbeat can make a member follow a leader that has stepped down or exited.
-        let own_role =
-            self.members[member].events().rev().find_map(|(logged_at, event)| match event {
-                LogEvent::Role { role, term } if *logged_at <= at => Some((*role, *term)),
-                _ => None,
-            });
+        let own_role = self.members[member].facts().rev().find_map(|fact| match fact.event {
+            LogEvent::Role { role, term } if fact.at <= at => Some((role, term)),
+            _ => None,
+        });
         let is_outdated =
             own_role.is_some_and(|(role, own)| role != RoleName::Leader && own >= term);
-        let is_absent = self.diagnosis.causes.iter().any(|cause| {
-            cause.kind.is_absence()
-                && cause.members == [member]
-                && (cause.from..cause.to).contains(&at)
+        let is_absent = self.findings.iter().any(|finding| {
+            matches!(finding.fault, Fault::Member(kind, of) if kind.is_absence() && of == member)
+                && finding.period.contains(&at)
         });
         if !is_outdated && !is_absent {
             self.push_role(at, member, term, leader);

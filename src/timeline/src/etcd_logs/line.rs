@@ -1,5 +1,6 @@
-//! Parses one line of an etcd log.
+//! Decides whether the etcd server wrote a line, and parses the event in it.
 
+use super::fact::{LogEvent, MemberId, Timeouts};
 use crate::recording::WallMicros;
 use detcd_config::duration;
 use detcd_env::flight::line::id_of;
@@ -7,106 +8,57 @@ use detcd_env::recorder::RoleName;
 use serde_json::Value;
 use time::{Date, Month, UtcOffset};
 
-/// A Raft member ID, which is never 0.
-pub(super) type MemberId = u64;
+/// The Go packages that only the server runs. etcd's tools and client log in the same format.
+const SERVER_PACKAGES: [&str; 7] =
+    ["etcdmain", "embed", "etcdserver", "rafthttp", "etcdhttp", "v3rpc", "v3compactor"];
+/// The packages whose fatal errors end the server. `etcdutl` runs them too.
+const STORAGE_PACKAGES: [&str; 6] = ["wal", "backend", "mvcc", "snap", "membership", "schema"];
+/// What a healthy server logs from other packages.
+const ROUTINE_MESSAGES: [&str; 3] =
+    ["compact tree index", "finished scheduled compaction", "trace["];
+/// The first lines of a process, in order. Embedded etcd and etcd 3.4 omit the first.
+const STARTUP_MESSAGES: [&str; 3] =
+    ["Running: ", "configuring peer listeners", "starting an etcd server"];
+/// Longer error texts are cut.
+const ERROR_CHARS_MAX: usize = 300;
 
-/// What a line of a file contains.
+/// What a record contains.
 pub(super) enum Line {
     Etcd(Entry),
     /// A line of `--log-format console`, which has no fixed structure.
     Console,
+    /// A line of the default logger before etcd 3.5.
+    Capnslog,
     /// detcd logs in etcd's format, but with other messages.
     Detcd,
     /// Starts like a JSON log line, but is cut short or damaged.
     Damaged,
-    /// Anything else, such as a message from systemd or a Go stack trace.
+    /// Anything else, such as a message from systemd or etcdctl, or a Go stack trace.
     Other,
 }
 
-/// A JSON line from etcd.
+/// A JSON line from the etcd server.
+#[derive(Clone)]
 pub(super) struct Entry {
-    /// The pod or container that `kubectl logs --prefix` or `docker compose logs` names.
-    pub(super) label: Option<String>,
     pub(super) at: WallMicros,
     pub(super) is_info: bool,
     /// The member that wrote the line. Many lines do not say.
     pub(super) writer: Option<MemberId>,
     pub(super) cluster: Option<u64>,
+    /// The position of the message among the first lines of a process.
+    pub(super) startup_step: Option<usize>,
     pub(super) event: Option<LogEvent>,
 }
 
-/// The messages that a timeline uses.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum LogEvent {
-    Starting {
-        name: String,
-        timeouts: Option<Timeouts>,
-    },
-    /// A graceful shutdown begins. Raft keeps running while client requests drain.
-    Closing {
-        name: String,
-    },
-    /// The member closes its connection to a peer, at shutdown or after the peer's removal.
-    Disconnecting,
-    Fatal {
-        message: String,
-    },
-    Role {
-        role: RoleName,
-        term: u64,
-    },
-    /// The member was in this term just before the message.
-    Term(u64),
-    /// The member's known leader changed.
-    Leader {
-        old: Option<MemberId>,
-        new: Option<MemberId>,
-        term: u64,
-    },
-    /// The member asked this peer for a vote or pre-vote.
-    VoteRequested(MemberId),
-    /// A request for a vote or pre-vote, or the response to one, arrived from this peer.
-    VoteMessage(MemberId),
-    PeerInactive {
-        peer: MemberId,
-        is_closed: bool,
-    },
-    PeerActive(MemberId),
-    SlowFsync {
-        took_us: u64,
-    },
-    LateHeartbeat {
-        by_us: u64,
-    },
-    Membership {
-        voters: Vec<MemberId>,
-        learners: Vec<MemberId>,
-    },
-}
-
-/// A member's `--heartbeat-interval` and `--election-timeout`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timeouts {
-    /// The heartbeat interval.
-    pub heartbeat_ms: u64,
-    /// The election timeout.
-    pub election_ms: u64,
-}
-
-impl Timeouts {
-    /// etcd's defaults.
-    pub const DEFAULT: Timeouts = Timeouts { heartbeat_ms: 100, election_ms: 1_000 };
-}
-
-/// Classifies a line, ignoring whatever the tool that saved it put in front of the JSON object.
+/// Classifies a record, ignoring any timestamp or label in front of the JSON object.
 pub(super) fn parse(text: &str) -> Line {
     // A plan file may quote a log in a comment.
     if text.trim_start().starts_with('#') {
         return Line::Other;
     }
     let (prefix, json) = text.split_at(text.find('{').unwrap_or(text.len()));
-    if let Some(caller) = console_caller(prefix) {
-        return if is_rust(caller) { Line::Detcd } else { Line::Console };
+    if let Some(line) = text_format(prefix) {
+        return line;
     }
     if !json.contains("\"level\"") {
         return Line::Other;
@@ -119,46 +71,78 @@ pub(super) fn parse(text: &str) -> Line {
     if is_rust(caller) {
         return Line::Detcd;
     }
-    let Some(at) = fields["ts"].as_str().and_then(timestamp) else { return Line::Damaged };
+    // A named logger such as `etcd-client` belongs to a library that any program may use.
+    if fields["logger"].as_str().is_some_and(|logger| logger != "raft") {
+        return Line::Other;
+    }
+    server_line(message, caller, &fields)
+}
 
-    let local_id = fields["local-member-id"].as_str().and_then(id);
+fn server_line(message: &str, caller: &str, fields: &Value) -> Line {
+    // etcd 3.4 does not name Raft's logger, so its lines are recognized by the leading member ID.
     let words: Vec<&str> = message.split_whitespace().collect();
-    let raft_writer = match words[..] {
-        ["raft.node:" | "newRaft", writer, ..] | [writer, ..] if is_raft(&fields) => id(writer),
-        _ => None,
+    let (raft_writer, raft_event) = match words[..] {
+        ["raft.node:", writer, ..] | [writer, ..] if id(writer).is_some() => {
+            let event = raft_event(&words);
+            (id(writer).filter(|_| event.is_some() || fields["logger"] == "raft"), event)
+        }
+        _ => (None, None),
     };
+    let local_id = fields["local-member-id"].as_str().and_then(id);
+    let writer = raft_writer.or(local_id);
+    let event = raft_event.or_else(|| server_event(message, caller, fields));
+
+    // `etcdmain` also logs before the first of the startup messages, when no server runs yet.
+    let is_routine = (is_server(caller) && !is_in(caller, &["etcdmain"]))
+        || ROUTINE_MESSAGES.iter().any(|start| message.starts_with(start));
+    let startup_step = STARTUP_MESSAGES.iter().position(|known| *known == message);
+    if !is_routine && writer.is_none() && event.is_none() && startup_step.is_none() {
+        return Line::Other;
+    }
+
+    let Some(at) = fields["ts"].as_str().and_then(timestamp) else { return Line::Damaged };
     Line::Etcd(Entry {
-        label: label(prefix),
         at,
         is_info: fields["level"] == "info",
-        writer: raft_writer.or(local_id),
+        writer,
         cluster: local_id.and(fields["cluster-id"].as_str()).and_then(id),
-        event: if is_raft(&fields) { raft_event(&words) } else { server_event(message, &fields) },
+        startup_step,
+        event,
     })
 }
 
-fn is_raft(fields: &Value) -> bool {
-    fields["logger"] == "raft"
+/// Whether a source location such as `rafthttp/stream.go:421` is in code that only a server runs.
+fn is_server(caller: &str) -> bool {
+    // The proxies share the server's binary, and settings are checked before the server starts.
+    let others = ["/grpc_proxy.go", "/gateway.go", "/config.go"];
+    is_in(caller, &SERVER_PACKAGES) && !others.iter().any(|file| caller.contains(file))
+}
+
+fn is_in(caller: &str, packages: &[&str]) -> bool {
+    caller.rsplit('/').nth(1).is_some_and(|package| packages.contains(&package))
 }
 
 fn is_rust(caller: &str) -> bool {
     caller.contains(".rs:")
 }
 
-/// Returns the source location in a console line, which follows the level and the logger's name.
-fn console_caller(text: &str) -> Option<&str> {
+/// Recognizes the formats other than JSON.
+fn text_format(text: &str) -> Option<Line> {
+    // For example: `2020-03-01 14:30:00.123456 W | rafthttp: lost the TCP streaming connection`.
+    let package = text.rsplit_once(" | ").and_then(|(_, rest)| rest.split_once(": "));
+    if package.is_some_and(|(package, _)| SERVER_PACKAGES.contains(&package)) {
+        return Some(Line::Capnslog);
+    }
+
+    // In a console line, the source location follows the level and the logger's name.
     let levels = ["debug", "info", "warn", "error"];
     let words = text.split_whitespace().take(12).skip_while(|word| !levels.contains(word));
-    words.take(3).find(|word| word.contains(".go:") || is_rust(word))
-}
-
-/// Extracts `NAME` from `[pod/NAME/CONTAINER] ` or `NAME | `.
-fn label(prefix: &str) -> Option<String> {
-    let name = match prefix.strip_prefix("[pod/") {
-        Some(rest) => rest.split_once('/')?.0,
-        None => prefix.split_once(" | ")?.0,
-    };
-    Some(name.trim().to_string())
+    let caller = words.take(3).find(|word| word.contains(".go:") || is_rust(word))?;
+    Some(match caller {
+        _ if is_rust(caller) => Line::Detcd,
+        _ if is_in(caller, &SERVER_PACKAGES) => Line::Console,
+        _ => Line::Other,
+    })
 }
 
 /// Parses `2026-03-01T14:30:00.123456Z`, or a local time that ends like `+0800`. That mix of the
@@ -192,27 +176,51 @@ fn micros(field: &Value) -> Option<u64> {
     u64::try_from(duration::parse(field.as_str()?)?.as_micros()).ok()
 }
 
-fn server_event(message: &str, fields: &Value) -> Option<LogEvent> {
-    let name = || fields["name"].as_str().unwrap_or_default().to_string();
+fn server_event(message: &str, caller: &str, fields: &Value) -> Option<LogEvent> {
+    let text = |name: &str| {
+        String::from_iter(fields[name].as_str().unwrap_or_default().chars().take(ERROR_CHARS_MAX))
+    };
+    let peer = |name: &str| id(fields[name].as_str()?);
+    let is_fatal = fields["level"] == "fatal" || fields["level"] == "panic";
+
     let event = match message {
         "starting an etcd server" => {
-            LogEvent::Starting { name: name(), timeouts: timeouts(fields) }
+            LogEvent::Configured { name: text("name"), timeouts: timeouts(fields) }
         }
-        "closing etcd server" => LogEvent::Closing { name: name() },
+        "closing etcd server" => LogEvent::Closing { name: text("name") },
         "stopping remote peer" | "closed etcd server" => LogEvent::Disconnecting,
-        "peer became active" => LogEvent::PeerActive(id(fields["peer-id"].as_str()?)?),
+        "peer became active" => LogEvent::PeerActive(peer("peer-id")?),
         "peer became inactive (message send to peer failed)" => {
-            let error = fields["error"].as_str().unwrap_or_default();
-            let signs = ["EOF", "connection refused", "connection reset", "failed to find local"];
-            let is_closed = signs.iter().any(|sign| error.contains(sign));
-            LogEvent::PeerInactive { peer: id(fields["peer-id"].as_str()?)?, is_closed }
+            LogEvent::PeerInactive { peer: peer("peer-id")?, error: text("error") }
+        }
+        // Without an error, the first health check has not finished yet.
+        "prober detected unhealthy status" if fields["error"].is_string() => {
+            LogEvent::ProbeFailed { peer: peer("remote-peer-id")?, error: text("error") }
+        }
+        "rejected connection" | "rejected connection on peer endpoint"
+            if text("error").contains("certificate") =>
+        {
+            LogEvent::HandshakeFailed { error: text("error") }
         }
         "slow fdatasync" => LogEvent::SlowFsync { took_us: micros(&fields["took"])? },
+        "alarm raised" | "alarm disarmed" => LogEvent::Alarm {
+            name: text("alarm"),
+            member: text("from"),
+            is_raised: message == "alarm raised",
+        },
+        "failed to apply request" => match fields["error"].as_str()? {
+            "etcdserver: no space" => LogEvent::RejectedByAlarm("NOSPACE"),
+            "etcdserver: corrupt cluster" => LogEvent::RejectedByAlarm("CORRUPT"),
+            _ => return None,
+        },
         _ if message.starts_with("leader failed to send out heartbeat on time") => {
             LogEvent::LateHeartbeat { by_us: micros(&fields["exceeded-duration"])? }
         }
-        _ if fields["level"] == "fatal" || fields["level"] == "panic" => {
-            LogEvent::Fatal { message: message.to_string() }
+        // This is only a warning, but the process exits.
+        "failed to verify flags" => LogEvent::Fatal { error: text("error") },
+        _ if is_fatal && (is_server(caller) || is_in(caller, &STORAGE_PACKAGES)) => {
+            let parts = [text("msg"), text("error")];
+            LogEvent::Fatal { error: parts.join(": ").trim_end_matches(": ").to_string() }
         }
         _ => return None,
     };
@@ -255,6 +263,8 @@ fn raft_event(words: &[&str]) -> Option<LogEvent> {
         [.., "sent", "MsgPreVote" | "MsgVote", "request", "to", peer, "at", "term", _] => {
             LogEvent::VoteRequested(id(peer)?)
         }
+        [_, "stepped", "down", "to", "follower", "since", "quorum", ..] => LogEvent::SteppedDown,
+        [_, "no", "leader", "at", "term", ..] => LogEvent::NoLeader,
         [_, "switched", "to", "configuration", ref lists @ ..] => {
             let lists = lists.join(" ");
             let voters = listed_ids(&lists, "voters=(");
@@ -271,6 +281,7 @@ fn vote_sender(words: &[&str]) -> Option<MemberId> {
         words.iter().position(|word| ["cast", "rejected", "ignored", "received"].contains(word));
     match words[verb? + 1..] {
         ["MsgPreVote" | "MsgVote", "for" | "from", peer, ..]
+        | ["a", "MsgPreVote" | "MsgVote", "message", "with", _, "term", "from", peer, ..]
         | ["MsgPreVoteResp" | "MsgVoteResp", "from", peer, ..]
         | ["MsgPreVoteResp" | "MsgVoteResp", "rejection", "from", peer, ..] => id(peer),
         _ => None,

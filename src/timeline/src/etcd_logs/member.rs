@@ -1,14 +1,19 @@
-//! Collects the log of each member, and divides it into processes.
+//! Collects the log of each member of one cluster, and divides it into processes.
 
+use super::cluster::mentioned;
 use super::error::LogError;
+use super::fact::{Fact, LogEvent, MemberId};
 use super::file::Excerpt;
-use super::line::{LogEvent, MemberId};
-use crate::periods::{Period, Periods};
+use crate::periods::{Period, Periods, SECOND};
 use crate::recording::{SkipReason, Skipped, WallMicros};
+use detcd_env::recorder::RoleName;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 /// Bounds the work on pairs of members.
 const MEMBERS_MAX: usize = 64;
+/// Raft and the transport log nothing this long after the process has stopped.
+const STOP_US: u64 = 2 * SECOND;
 
 /// A member that wrote a log or is mentioned in one.
 #[derive(Debug, Default)]
@@ -28,12 +33,15 @@ pub(super) struct Member {
 pub(super) struct Process {
     /// From its first line to its last.
     pub(super) logged: Period,
-    /// Whether the log includes its startup.
+    /// Whether the log includes its startup, which is then its first fact.
     pub(super) has_start: bool,
-    /// When and why it left the cluster, if it logged that.
-    pub(super) stop: Option<(WallMicros, String)>,
-    /// The events until `stop`, oldest first.
-    pub(super) events: Vec<(WallMicros, LogEvent)>,
+    /// The line with which it left the cluster, if it logged one.
+    pub(super) stop: Option<Fact>,
+    /// The error that ended it, which may follow an orderly shutdown.
+    pub(super) fatal: Option<Fact>,
+    /// The facts until `stop`, oldest first.
+    pub(super) facts: Vec<Fact>,
+    is_closing: bool,
 }
 
 impl Process {
@@ -42,15 +50,49 @@ impl Process {
         if !self.has_start {
             return Some(self.logged.start);
         }
-        let first_role =
-            self.events.iter().find(|(_, event)| matches!(event, LogEvent::Role { .. }));
-        first_role.map(|(at, _)| *at)
+        self.facts.iter().find(|fact| is_activity(&fact.event)).map(|fact| fact.at)
+    }
+
+    fn add(&mut self, fact: Fact) {
+        // Files may overlap.
+        let mut same_time = self.facts.iter().rev().take_while(|known| known.at == fact.at);
+        if same_time.any(|known| known.event == fact.event) {
+            return;
+        }
+
+        match fact.event {
+            LogEvent::Fatal { .. } => {
+                self.stop.get_or_insert(fact.clone());
+                self.fatal.get_or_insert(fact);
+            }
+            _ if self.stop.is_some() => {}
+            LogEvent::Closing { .. } => self.is_closing = true,
+            LogEvent::Disconnecting if self.is_closing => self.stop = Some(fact),
+            _ => self.facts.push(fact),
+        }
     }
 }
 
+/// Whether only a process that takes part in the cluster logs this.
+fn is_activity(event: &LogEvent) -> bool {
+    matches!(
+        event,
+        LogEvent::Role { .. }
+            | LogEvent::Term(_)
+            | LogEvent::Leader { .. }
+            | LogEvent::SteppedDown
+            | LogEvent::NoLeader
+            | LogEvent::VoteMessage(_)
+            | LogEvent::PeerActive(_)
+            | LogEvent::PeerInactive { .. }
+            | LogEvent::ProbeFailed { .. }
+            | LogEvent::SlowFsync { .. }
+    )
+}
+
 impl Member {
-    pub(super) fn events(&self) -> impl DoubleEndedIterator<Item = &(WallMicros, LogEvent)> {
-        self.processes.iter().flat_map(|process| &process.events)
+    pub(super) fn facts(&self) -> impl DoubleEndedIterator<Item = &Fact> {
+        self.processes.iter().flat_map(|process| &process.facts)
     }
 
     pub(super) fn has_log(&self) -> bool {
@@ -62,100 +104,136 @@ impl Member {
         Periods::of(self.processes.iter().filter_map(|one| Some(one.raft_start()?..one.logged.end)))
     }
 
-    fn of(id: Option<MemberId>, excerpts: Vec<Excerpt>) -> Member {
-        let mut member = Member { id, name: name(&excerpts), ..Member::default() };
-        let mut events = Vec::new();
+    /// When it ran without a leader, even if the others had one. Its clients then get
+    /// `etcdserver: no leader`, or time out.
+    pub(super) fn leaderless(&self) -> Periods {
+        let mut periods: Vec<Period> = Vec::new();
+        // Without info lines, the end of such a period is not logged.
+        for process in self.processes.iter().filter(|_| self.has_info) {
+            let mut since = None;
+            for fact in &process.facts {
+                if matches!(fact.event, LogEvent::Leader { new: Some(_), .. }) {
+                    periods.extend(since.take().map(|since| since..fact.at));
+                } else if shows_no_leader(&fact.event) {
+                    since.get_or_insert(fact.at);
+                }
+            }
+            periods.extend(since.map(|since| since..process.logged.end));
+        }
+        Periods::of(periods)
+    }
+
+    /// The lines that show the start and the end of a period without a leader.
+    pub(super) fn leader_facts(&self, period: &Period) -> impl Iterator<Item = &Fact> {
+        let within = self.facts().filter(|fact| (period.start..=period.end).contains(&fact.at));
+        within.filter(|fact| {
+            shows_no_leader(&fact.event) || matches!(fact.event, LogEvent::Leader { .. })
+        })
+    }
+
+    fn of(id: Option<MemberId>, excerpts: Vec<Excerpt>, root: &Path) -> Member {
+        let mut member = Member { id, name: name(&excerpts, root), ..Member::default() };
+        let mut facts = Vec::new();
         for excerpt in excerpts {
             member.has_info |= excerpt.has_info;
             member.times.extend(excerpt.times);
-            events.extend(excerpt.events);
+            facts.extend(excerpt.facts);
         }
 
         // These lines are written afterward, and show that the process existed all along.
-        for (at, event) in &events {
+        for fact in &facts {
             if let LogEvent::SlowFsync { took_us: span_us }
-            | LogEvent::LateHeartbeat { by_us: span_us } = event
+            | LogEvent::LateHeartbeat { by_us: span_us } = fact.event
             {
-                member.times.push(at.saturating_sub(*span_us));
+                member.times.push(fact.at.saturating_sub(span_us));
             }
         }
         member.times.sort_unstable();
-        events.sort_by_key(|(at, _)| *at);
+        facts.sort_by_key(|fact| fact.at);
 
-        let mut processes = vec![Process::default()];
-        let mut is_closing = false;
-        for (at, event) in events {
-            let process = processes.last_mut().expect("there is always a process");
-            // Files may overlap.
-            let mut same_time = process.events.iter().rev().take_while(|(known, _)| *known == at);
-            if same_time.any(|(_, known)| *known == event) {
-                continue;
-            }
-
-            match event {
-                LogEvent::Starting { .. } => {
-                    let events = vec![(at, event)];
-                    processes.push(Process { logged: at..at, has_start: true, stop: None, events });
-                    is_closing = false;
-                }
-                _ if process.stop.is_some() => {}
-                LogEvent::Closing { .. } => is_closing = true,
-                LogEvent::Disconnecting if is_closing => {
-                    process.stop = Some((at, "it logged a shutdown".to_string()));
-                }
-                LogEvent::Fatal { message } => {
-                    process.stop = Some((at, format!("it logged a fatal error ({message})")));
-                }
-                _ => process.events.push((at, event)),
-            }
-        }
-        member.processes = with_periods(processes, &member.times);
+        member.processes = with_periods(processes(facts), &member.times);
         member
     }
 }
 
+fn shows_no_leader(event: &LogEvent) -> bool {
+    matches!(
+        event,
+        LogEvent::Leader { new: None, .. }
+            | LogEvent::Role { role: RoleName::PreCandidate | RoleName::Candidate, .. }
+            | LogEvent::SteppedDown
+            | LogEvent::NoLeader
+    )
+}
+
+/// Divides sorted facts at each startup.
+fn processes(facts: Vec<Fact>) -> Vec<Process> {
+    let mut processes = vec![Process::default()];
+    for fact in facts {
+        let last = processes.last_mut().expect("there is always a process");
+        let is_late = last.stop.as_ref().is_some_and(|stop| fact.at > stop.at + STOP_US);
+        if fact.event == LogEvent::Launched && !(last.has_start && last.logged.start == fact.at) {
+            let logged = fact.at..fact.at;
+            processes.push(Process { logged, has_start: true, ..Process::default() });
+        } else if is_late && is_activity(&fact.event) {
+            // The member still runs, so another process wrote those lines, such as a second server
+            // that found the port in use.
+            if last.raft_start().is_none() {
+                processes.pop();
+            }
+            let running = processes.last_mut().expect("the first process has no startup");
+            running.stop = None;
+            running.fatal = None;
+            running.is_closing = false;
+        }
+        processes.last_mut().expect("there is always a process").add(fact);
+    }
+    processes
+}
+
 /// Finds the first and last line of each process.
 fn with_periods(mut processes: Vec<Process>, times: &[WallMicros]) -> Vec<Process> {
-    /// A process logs a few lines before it announces its startup.
-    const PREAMBLE_US: u64 = 500_000;
-
     let mut next_start = WallMicros::MAX;
     for process in processes.iter_mut().rev() {
-        let before_next = &times[..times.partition_point(|at| *at + PREAMBLE_US < next_start)];
-        let last_event = process.events.last().map(|(at, _)| at);
-        let last = before_next.last().max(last_event).copied().unwrap_or(0);
+        let before_next = &times[..times.partition_point(|at| *at < next_start)];
+        let last_fact = process.facts.last().map(|fact| &fact.at);
+        let last = before_next.last().max(last_fact).copied().unwrap_or(0);
         if !process.has_start {
             process.logged.start = times.first().copied().unwrap_or(0);
         }
-        process.logged.end = process.stop.as_ref().map_or(last, |(at, _)| *at);
+        process.logged.end = process.stop.as_ref().map_or(last, |stop| stop.at);
         next_start = process.logged.start;
     }
     processes.retain(|process| process.logged.start <= process.logged.end);
     processes
 }
 
-/// The member's `--name`, which is logged only at startup and shutdown, or else the name of its pod
-/// or file.
-fn name(excerpts: &[Excerpt]) -> String {
-    let mut events = excerpts.iter().flat_map(|excerpt| &excerpt.events);
-    let logged = events.find_map(|(_, event)| match event {
-        LogEvent::Starting { name, .. } | LogEvent::Closing { name } if !name.is_empty() => {
+/// The member's `--name`, which is logged only at startup and shutdown, or else the name of its
+/// pod, or of its file or directory in `root`.
+fn name(excerpts: &[Excerpt], root: &Path) -> String {
+    let mut facts = excerpts.iter().flat_map(|excerpt| &excerpt.facts);
+    let logged = facts.find_map(|fact| match &fact.event {
+        LogEvent::Configured { name, .. } | LogEvent::Closing { name } if !name.is_empty() => {
             Some(name.clone())
         }
         _ => None,
     });
     let label = excerpts.iter().find_map(|excerpt| excerpt.label.clone());
-    let stem = excerpts[0].path.file_stem().unwrap_or_default().to_string_lossy();
-    logged.or(label).unwrap_or(stem.into_owned()).replace(char::is_control, "?")
+
+    let path = excerpts[0].path.strip_prefix(root).unwrap_or(&excerpts[0].path);
+    let entry = path.iter().find(|part| !["/", ".", ".."].iter().any(|other| part == other));
+    let entry = entry.unwrap_or_default().to_string_lossy();
+    let stem = entry.split_once(".log").map_or(&*entry, |(stem, _)| stem);
+    logged.or(label).unwrap_or(stem.to_string()).replace(char::is_control, "?")
 }
 
-/// Returns all members, sorted by name. `excerpts` must not be empty.
+/// Returns all members, sorted by name. `excerpts` must not be empty, and are from `root`.
 pub(super) fn members(
     excerpts: Vec<Excerpt>,
+    root: &Path,
     on_skipped: &mut dyn FnMut(Skipped),
 ) -> Result<Vec<Member>, LogError> {
-    check_cluster(&excerpts)?;
-    let path = excerpts[0].path.clone();
+    let path = excerpts[0].path.to_path_buf();
     let mut by_id: BTreeMap<MemberId, Vec<Excerpt>> = BTreeMap::new();
     let mut anonymous = Vec::new();
     for excerpt in excerpts {
@@ -165,9 +243,10 @@ pub(super) fn members(
         }
     }
 
-    let mut members = Vec::from_iter(by_id.into_iter().map(|(id, log)| Member::of(Some(id), log)));
-    let mentioned = mentioned(&members, WallMicros::MAX);
-    for id in &mentioned {
+    let logged = by_id.into_iter().map(|(id, log)| Member::of(Some(id), log, root));
+    let mut members = Vec::from_iter(logged);
+    let peers = mentioned_before(&members, WallMicros::MAX);
+    for id in &peers {
         if members.iter().all(|member| member.id != Some(*id)) {
             members.push(Member { id: Some(*id), name: short_id(*id), ..Member::default() });
         }
@@ -175,14 +254,17 @@ pub(super) fn members(
 
     // A log without an ID could be that of any member that the others mention.
     for excerpt in anonymous {
-        if mentioned.is_empty() {
-            members.push(Member::of(None, vec![excerpt]));
+        if peers.is_empty() || !excerpt.facts.is_empty() {
+            members.push(Member::of(None, vec![excerpt], root));
         } else {
-            on_skipped(Skipped { path: excerpt.path, reason: SkipReason::NoMemberId });
+            on_skipped(Skipped {
+                path: excerpt.path.to_path_buf(),
+                reason: SkipReason::NoMemberId,
+            });
         }
     }
     if members.len() > MEMBERS_MAX {
-        return Err(LogError::TooLarge { path, limit: MEMBERS_MAX, what: "members" });
+        return Err(LogError::TooLarge { path, limit: MEMBERS_MAX as u64, what: "members" });
     }
 
     let names: Vec<String> = members.iter().map(|member| member.name.clone()).collect();
@@ -200,31 +282,11 @@ fn short_id(id: MemberId) -> String {
     format!("{:.6}", format!("{id:x}"))
 }
 
-fn check_cluster(excerpts: &[Excerpt]) -> Result<(), LogError> {
-    let mut clusters =
-        excerpts.iter().flat_map(|one| one.clusters.iter().map(|id| (&one.path, *id)));
-    let Some((first_path, first)) = clusters.next() else { return Ok(()) };
-    match clusters.find(|(_, id)| *id != first) {
-        Some((path, id)) => {
-            Err(LogError::SeveralClusters(first_path.into(), first, path.into(), id))
-        }
-        None => Ok(()),
-    }
-}
-
 /// The members that the logs mention before a time.
-pub(super) fn mentioned(members: &[Member], before: WallMicros) -> BTreeSet<MemberId> {
-    let mut ids = BTreeSet::new();
-    for (_, event) in members.iter().flat_map(Member::events).filter(|(at, _)| *at < before) {
-        match event {
-            LogEvent::VoteRequested(peer)
-            | LogEvent::VoteMessage(peer)
-            | LogEvent::PeerInactive { peer, .. }
-            | LogEvent::PeerActive(peer) => ids.extend([peer]),
-            LogEvent::Leader { old, new, .. } => ids.extend(old.iter().chain(new)),
-            _ => {}
-        }
-    }
+pub(super) fn mentioned_before(members: &[Member], before: WallMicros) -> BTreeSet<MemberId> {
+    let facts = members.iter().flat_map(Member::facts).filter(|fact| fact.at < before);
+    let mut ids =
+        mentioned(facts.filter(|fact| !matches!(fact.event, LogEvent::Membership { .. })));
     for (_, voters, learners) in memberships(members).into_iter().filter(|(at, ..)| *at < before) {
         ids.extend(voters.iter().chain(learners));
     }
@@ -234,19 +296,19 @@ pub(super) fn mentioned(members: &[Member], before: WallMicros) -> BTreeSet<Memb
 /// The logged lists of voters and learners, oldest first.
 ///
 /// At startup, a member logs every past membership while it replays its WAL, so a list is left out
-/// if another follows within a few seconds.
+/// if another follows within a few seconds, or if the log ends before one could.
 pub(super) fn memberships(members: &[Member]) -> Vec<(WallMicros, &[MemberId], &[MemberId])> {
-    const REPLAY_US: u64 = 3_000_000;
+    const REPLAY_US: u64 = 3 * SECOND;
 
     let mut lists = Vec::new();
-    for member in members {
-        let mut next_at = WallMicros::MAX;
-        for (at, event) in member.events().rev() {
-            let LogEvent::Membership { voters, learners } = event else { continue };
-            if !voters.is_empty() && at + REPLAY_US < next_at {
-                lists.push((*at, &voters[..], &learners[..]));
+    for process in members.iter().flat_map(|member| &member.processes) {
+        let mut next_at = process.logged.end;
+        for fact in process.facts.iter().rev() {
+            let LogEvent::Membership { voters, learners } = &fact.event else { continue };
+            if !voters.is_empty() && fact.at + REPLAY_US < next_at {
+                lists.push((fact.at, &voters[..], &learners[..]));
             }
-            next_at = *at;
+            next_at = fact.at;
         }
     }
     lists.sort_unstable();

@@ -24,7 +24,14 @@ fn timeline_of(logs: &[(usize, String)]) -> String {
 
     let output = dir.timeline(&Vec::from_iter(names.iter().map(String::as_str)));
     assert!(output.status.success(), "{output}");
-    output.combined()
+    without_citations(&output.combined())
+}
+
+/// Also joins wrapped lines, since their breaks depend on the citations.
+fn without_citations(text: &str) -> String {
+    let text = text.replace("\n  ", " ");
+    let parts = text.split(" [").map(|part| part.split_once(']').map_or(part, |(_, rest)| rest));
+    parts.collect()
 }
 
 fn timeline(case: &str, members: &[usize]) -> String {
@@ -89,7 +96,7 @@ fn partition_is_found_without_reports_of_inactive_peers() {
     let expected = [
         "messages are lost between etcd-1 and each of etcd-2, etcd-3",
         "lost their leader: etcd-1 for 24.90 s",
-        "outage of at least 136 ms",
+        "because a majority lost contact with the leader",
     ];
     assert_has(&text, &expected);
 }
@@ -98,7 +105,7 @@ fn partition_is_found_without_reports_of_inactive_peers() {
 fn slow_disks_are_found_in_logs_without_member_ids() {
     let text = timeline("slow-disks-3.5", &[1, 2, 3]);
     assert_has(&text, &["outage of at least 14.80 s: writes hung", "No member ID is logged"]);
-    assert!(!text.contains("STILL OPEN") && !text.contains("paused"), "{text}");
+    assert!(!text.contains("paused"), "{text}");
 }
 
 #[test]
@@ -133,10 +140,11 @@ fn member_without_a_log_is_only_unreachable() {
 fn minority_of_the_logs_proves_no_cluster_outage() {
     let isolated = timeline("isolated-leader-3.5", &[1]);
     assert_has(&isolated, &["etcd-1 reached no majority; the others may have had one"]);
-    assert!(!isolated.contains("no leader for"), "{isolated}");
+    assert!(!isolated.contains("\nno leader for"), "{isolated}");
 
     // Only the isolated member lost contact with the one whose log is missing.
-    assert_has(&timeline("isolated-leader-3.5", &[1, 2]), &["\noutage of at least 138 ms"]);
+    let with_peer = timeline("isolated-leader-3.5", &[1, 2]);
+    assert!(!with_peer.contains("unreachable") && !with_peer.contains("outage of at least 2"));
     assert_has(&timeline("slow-disks-3.5", &[1]), &["no outage was seen", "may have more members"]);
 }
 
@@ -182,18 +190,38 @@ fn members_in_one_file_are_separated_or_rejected() {
 fn unusable_input_is_rejected_with_its_cause() {
     let dir = Recordings::new();
     dir.write("etcd", log(KILLED, 1));
-    dir.write("restored", log(KILLED, 2).replace("cd11e86392339c47", "abc"));
     dir.write("console", "2027-01-05T17:16:32.100192Z\twarn\tembed/config.go:956\tRunning\n");
     dir.write("detcd", log(KILLED, 2).replace(".go:", ".rs:"));
     dir.write("text", "-- No entries --\n");
 
     assert_fails(&dir.timeline(&["console"]), "console: this log is in console format");
-    assert_fails(&dir.timeline(&["etcd", "console"]), "console format");
     assert_fails(&dir.timeline(&["detcd"]), "detcd: this is a log of detcd");
     assert_fails(&dir.timeline(&["etcd", "m1.jsonl"]), "m1.jsonl holds a detcd flight recording");
-    assert_fails(&dir.timeline(&["etcd", "restored"]), "different clusters");
     assert_fails(&dir.timeline(&["etcd", "missing"]), "missing: No such file");
     assert_fails(&dir.timeline(&["text"]), "no JSON log lines of etcd");
+}
+
+#[test]
+fn unreadable_log_fails_after_the_rest_is_shown() {
+    let dir = Recordings::new();
+    dir.write("etcd", log(KILLED, 3));
+    dir.write("etcd.gz", b"\x1f\x8b\x08");
+
+    let output = dir.timeline(&["etcd", "etcd.gz"]);
+    assert_fails(&output, "the timeline is incomplete: etcd.gz: ");
+    assert_has(&output.stdout, &["INCOMPLETE", "outage of at least", "[etcd:"]);
+}
+
+#[test]
+fn restored_cluster_is_reported_separately_but_gets_no_page() {
+    let dir = Recordings::new();
+    dir.write("etcd", log(KILLED, 1));
+    dir.write("restored", log(KILLED, 2).replace("cd11e86392339c47", "abc"));
+
+    let output = dir.timeline(&["etcd", "restored"]);
+    assert!(output.status.success(), "{output}");
+    assert_has(&output.stdout, &["# etcd logs of etcd-1\n", "# etcd logs of etcd-2\n"]);
+    assert_fails(&dir.timeline(&["etcd", "restored", "--page=page.html"]), "from 2 clusters");
 }
 
 #[test]
