@@ -11,6 +11,7 @@ use crate::plan::{DURATION_MS_MAX, Plan};
 use anyhow::Context;
 use detcd_env::flight::line::{LineKind, Summary};
 use detcd_timeline::diagnosis::{Cause, CauseKind, Diagnosis};
+use detcd_timeline::record::StallReason;
 use detcd_timeline::recording::{Observations, Recording, WallMicros};
 use detcd_timeline::{Micros, Outage, Timeline, format_duration};
 use std::ops::Range;
@@ -76,7 +77,13 @@ pub fn replan(
 
     let warm_up_us = warm_up_us(&plan);
     let replayed = choose_seed(&mut plan, warm_up_us, recorded.total, run)?;
-    if replayed.total.abs_diff(recorded.total) > tolerance(&plan, recorded.total) {
+    if diagnosis.causes.iter().any(|cause| as_isolation(diagnosis, cause).is_some()) {
+        warnings.push(
+            "the recorded members reached no majority, and the replay guesses that only they were \
+             isolated; the recorded downtime is theirs, so add the other members' recordings"
+                .into(),
+        );
+    } else if replayed.total.abs_diff(recorded.total) > tolerance(&plan, recorded.total) {
         warnings.push(format!(
             "the replay is inaccurate: its downtime is {}, but the recorded downtime was {}",
             format_duration(replayed.total),
@@ -241,8 +248,39 @@ fn choose_causes(
 fn replayable_causes(diagnosis: &Diagnosis) -> Vec<Cause> {
     let mut causes = [&diagnosis.causes[..], &diagnosis.unreliable_parts].concat();
     causes.retain(|cause| cause.kind != CauseKind::UnreliableLinks);
+    for cause in &mut causes {
+        if let Some(isolation) = as_isolation(diagnosis, cause) {
+            *cause = isolation;
+        }
+    }
     causes.sort_by_key(|cause| cause.from);
     causes
+}
+
+/// If a majority without recordings fell silent, the smallest fault that explains it is the
+/// isolation of the recorded members. Returns the failed links that then replace `cause`.
+fn as_isolation(diagnosis: &Diagnosis, cause: &Cause) -> Option<Cause> {
+    let member = cause.members[0];
+    let is_unrecorded = diagnosis.member_list.recordings.get(member) == Some(&None);
+    if cause.kind != (CauseKind::Unreachable { is_refused: false }) || !is_unrecorded {
+        return None;
+    }
+
+    let mut stalls = diagnosis.lost_quorums.iter();
+    let visible = stalls.find_map(|stall| match &stall.reason {
+        StallReason::NoVisibleMajority(visible)
+            if stall.period.start < cause.to && cause.from < stall.period.end =>
+        {
+            Some(visible).filter(|visible| !visible.contains(&member))
+        }
+        _ => None,
+    })?;
+    Some(Cause {
+        kind: CauseKind::Silence,
+        members: visible.iter().copied().chain([member]).collect(),
+        links: visible.iter().map(|other| (member.min(*other), member.max(*other))).collect(),
+        ..cause.clone()
+    })
 }
 
 /// The part of a fault that affects `voters`, if any. Its members become positions in that sorted
@@ -451,9 +489,7 @@ mod tests {
     use detcd_env::recorder::{Event, RoleName};
     use detcd_timeline::build_timeline;
     use detcd_timeline::diagnosis::diagnose;
-    use detcd_timeline::record::{
-        CommitStall, EventKind, ExitCause, Record, StallReason, TimedEvent,
-    };
+    use detcd_timeline::record::{CommitStall, EventKind, ExitCause, Record, TimedEvent};
     use detcd_timeline::recording::{Incarnation, TimedLine};
     use std::cell::Cell;
     use std::collections::BTreeMap;
@@ -693,6 +729,33 @@ mod tests {
         let reset = Fault::ResetLinks { links: vec![(1, 0), (1, 2)], for_ms: 2_000 };
         assert_eq!(replayed_faults(absence.clone(), SECOND / 10), [reset]);
         assert_eq!(replayed_faults(absence, SECOND)[0].class(), "isolate");
+    }
+
+    #[test]
+    fn recording_of_one_isolated_member_is_not_replayed_as_a_total_outage() {
+        let kind = CauseKind::Unreachable { is_refused: false };
+        let silent =
+            |member| Cause { kind, members: vec![member], links: vec![], ..flaps().remove(0) };
+        let causes = vec![silent(1), silent(2)];
+        let period = causes[0].from..causes[0].to;
+        let lost_quorums =
+            vec![CommitStall { period, reason: StallReason::NoVisibleMajority(vec![0]) }];
+        let observations = observations();
+        let mut diagnosis =
+            Diagnosis { causes, lost_quorums, start: START, ..diagnose(&observations) };
+        diagnosis.member_list.recordings = vec![Some(0), None, None];
+
+        let made =
+            replan(&observations, &diagnosis, &timeline(), None, &|_| Ok(timeline())).unwrap();
+
+        let cut = |peer| Fault::CutLinks {
+            shape: Shape::Directed,
+            links: vec![(0, peer), (peer, 0)],
+            for_ms: 2_000,
+        };
+        let faults: Vec<_> = made.plan.actions.into_iter().skip(1).map(|one| one.fault).collect();
+        assert_eq!(faults, [cut(1), cut(2)]);
+        assert!(made.warnings.last().unwrap().contains("guesses that only they were isolated"));
     }
 
     #[test]
