@@ -1,21 +1,35 @@
 //! A restore or a forced start never reuses the revisions of the writes that it loses.
 
 use crate::binary;
-use crate::support::client::{channel, get_request, kv, op, put, put_request, with_timeout};
+use crate::support::client::{
+    channel, get_request, kv, op, put, put_request, wait_writable, with_timeout,
+};
 use crate::support::members::{stop, wipe};
 use crate::support::timeouts::TIMEOUT;
-use crate::support::tools::{ctl, put_and_save, restore, salvage, start_with_backup};
+use crate::support::tools::{ctl, restore, salvage};
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use detcd_proto::etcdserverpb::watch_client::WatchClient;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use futures::{StreamExt, stream};
 use harness::{Cluster, Run, detcdutl};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// The revision of the put in `start_with_backup` and `put_and_save`.
+/// The revision of the only put in `start_with_backup`.
 const KEPT: i64 = 2;
 const LOST_WRITES: usize = 11;
+
+async fn start_with_backup(member_count: usize) -> (Cluster, PathBuf) {
+    let cluster = Cluster::start(&binary(), member_count, &[]).unwrap();
+    let file = cluster.members[0].dir.with_file_name("backup.db");
+    put_and_save(&cluster.members[0].client_url, "saved", &file).await;
+    (cluster, file)
+}
+
+async fn put_and_save(url: &str, value: &str, file: &Path) {
+    put(url, "key", value).await.unwrap();
+    ctl(url, &format!("snapshot save {}", file.display()));
+}
 
 fn start(cluster: &mut Cluster, members: &[usize], flags: &[&str]) {
     for index in members {
@@ -105,7 +119,7 @@ async fn assert_loss_is_noticed(url: &str, lost: i64) {
 
 #[tokio::test]
 async fn clients_notice_the_writes_that_a_restore_loses() {
-    let (mut cluster, file) = start_with_backup().await;
+    let (mut cluster, file) = start_with_backup(3).await;
     let urls = cluster.endpoints();
     let lost = write(&urls[0], "lost").await;
 
@@ -123,10 +137,11 @@ async fn clients_notice_the_writes_that_a_restore_loses() {
 
 #[tokio::test]
 async fn clients_notice_the_writes_that_a_forced_start_loses() {
-    let (mut cluster, _) = start_with_backup().await;
+    let (mut cluster, _) = start_with_backup(3).await;
     let urls = cluster.endpoints();
     assert_eq!(revision(&urls[0]).await, KEPT);
     stop(&mut cluster, 0);
+    assert!(wait_writable(&urls[1], TIMEOUT).await);
     let lost = write(&urls[1], "lost").await;
 
     wipe(&mut cluster, &[1, 2]);
@@ -150,10 +165,8 @@ async fn forced_start_jumps_unless_the_flag_is_left_over_or_disabled() {
 
 #[tokio::test]
 async fn each_restore_of_a_backup_jumps_past_the_previous_one_unless_disabled() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
+    let (mut cluster, file) = start_with_backup(1).await;
     let url = cluster.endpoints().remove(0);
-    let file = cluster.members[0].dir.with_file_name("backup.db");
-    put_and_save(&cluster, "saved", &file).await;
 
     restore_alone(&mut cluster, &file, &[]).await;
     let lost = write(&url, "lost").await;
@@ -169,11 +182,9 @@ async fn each_restore_of_a_backup_jumps_past_the_previous_one_unless_disabled() 
 
 #[tokio::test]
 async fn backups_keep_a_jump_without_changing_the_keys_or_the_hash() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
+    let (mut cluster, file) = start_with_backup(1).await;
     let url = cluster.endpoints().remove(0);
     let dir = cluster.members[0].dir.clone();
-    let file = dir.with_file_name("backup.db");
-    put_and_save(&cluster, "saved", &file).await;
     let hash = || ctl(&url, "endpoint hashkv").split(", ").nth(1).unwrap().to_string();
     let original_hash = hash();
 
@@ -201,6 +212,6 @@ async fn backups_keep_a_jump_without_changing_the_keys_or_the_hash() {
         assert_eq!(hash() == original_hash, expected == jumped_to);
         assert!(read_at(&url, KEPT + 1).await.ends_with("has been compacted"));
         assert_eq!([read_at(&url, KEPT).await, read_at(&url, jumped_to).await], ["saved"; 2]);
-        put_and_save(&cluster, "later", &file).await;
+        put_and_save(&url, "later", &file).await;
     }
 }
