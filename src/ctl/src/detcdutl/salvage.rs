@@ -257,9 +257,6 @@ fn report_backup(backup: &SalvagedBackup, log: &ReadableLog) {
     }
 
     println!("saved    {keys} keys at revision {revision}, without their history");
-    println!(
-        "Restore the file with --bump-revision and --mark-compacted (docs/operations/backups.md)."
-    );
 }
 
 /// Prints how to choose among the backups of a cluster that has used `--follow`.

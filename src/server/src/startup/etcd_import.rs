@@ -240,7 +240,7 @@ async fn make_staging(
         data_dir,
         wal_dir: config.wal_dir.as_ref().map(|dir| dir.join(STAGING)),
         skip_hash_check: true,
-        bump_revision: None,
+        bump_revision: if config.flags.revision_jump { None } else { Some(0) },
     };
 
     let members = Members::of(initial_members);

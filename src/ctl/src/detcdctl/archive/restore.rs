@@ -11,7 +11,7 @@ use detcd_env::escape::printable;
 use detcd_env::escape::shell_word;
 use std::path::{Path, PathBuf};
 
-/// How far past the archive the recommended revision bump goes, to cover unarchived revisions.
+/// How far past the archive the revision bump for etcd goes, to cover unarchived revisions.
 const BUMP_MARGIN: i64 = 1_000_000_000;
 
 const AFTER_HELP: &str = "\
@@ -67,8 +67,8 @@ pub(super) async fn run(args: Restore) -> Result<()> {
 
     print_summary(&args.file, &target, &restored);
     println!(
-        "Clients may have seen later revisions, so restore it on each member with:\n  detcdctl \
-         snapshot restore {} --bump-revision {} --mark-compacted ...",
+        "Restore it on each member with:\n  detcdctl snapshot restore {} ...\nWith etcd's tools, \
+         add --bump-revision {} --mark-compacted.",
         shell_word(&args.file.to_string_lossy()),
         highest - target.revision + BUMP_MARGIN
     );
