@@ -14,7 +14,7 @@ metadata:
 spec:
   containers:
     - name: etcd
-      image: REGISTRY/detcd:1.0.0
+      image: REGISTRY/detcd:1.1.0-rc.1
       command:
         - etcd
         - --advertise-client-urls=https://IP:2379
