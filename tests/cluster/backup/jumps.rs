@@ -194,15 +194,14 @@ async fn backups_keep_a_jump_without_changing_the_keys_or_the_hash() {
     let report = ctl(&url, &format!("backup {}", dir.with_file_name("backups").display()));
     assert!(report.contains(&format!("checked, at revision {jumped_to}")), "{report}");
 
-    let status = |file: &Path| detcdutl().args(["snapshot", "status"]).arg(file).run_ok();
-    let expected = format!(", {jumped_to}, 1, ");
     ctl(&url, &format!("snapshot save {}", file.display()));
-    assert!(status(&file).contains(&expected), "{}", status(&file));
+    let status = detcdutl().args(["snapshot", "status"]).arg(&file).run_ok();
+    assert!(status.contains(&format!(", {jumped_to}, 1, ")), "{status}");
 
     cluster.kill(0).unwrap();
     let salvaged = dir.with_file_name("salvaged.db");
     salvage(&dir, &["--backup", salvaged.to_str().unwrap()]);
-    assert!(status(&salvaged).contains(&expected), "{}", status(&salvaged));
+    assert_eq!(restore_alone(&mut cluster, &salvaged, &["--bump-revision=0"]).await, jumped_to);
 
     // The skipped revisions survive a restore, both before and after a write, and a checkpoint.
     for expected in [jumped_to, jumped_to + 1] {

@@ -77,6 +77,12 @@ pub(crate) fn wipe(cluster: &mut Cluster, members: &[usize]) {
     }
 }
 
+/// Shuts a member down gracefully, which takes a checkpoint.
+pub(crate) fn stop(cluster: &mut Cluster, member: usize) {
+    cluster.terminate(member).unwrap();
+    cluster.wait_exit(member, LONG_TIMEOUT).unwrap().expect("member should exit");
+}
+
 /// Waits until the member's log contains all of `words`, and returns the log.
 pub(crate) fn wait_for_log_lines(cluster: &Cluster, index: usize, words: &[&str]) -> String {
     retry(Wait::up_to(TIMEOUT).pause_ms(20), || {
