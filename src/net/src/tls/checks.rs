@@ -4,11 +4,11 @@
 //! (`client/pkg/transport/listener.go`, `listener_tls.go`).
 
 use crate::listen::SubjectNames;
+use crate::tls::anchor::InboundAnchors;
 use crate::tls::certificate::{self, Certificate, Hosts, Usage};
 use crate::tls::chain::{INTERMEDIATES_MAX, Roots};
 use crate::tls::error::{ChainError, ContentError, TlsError};
 use crate::tls::reloaded::Reloadable;
-use crate::tls::removed_cas::InboundAnchors;
 use crate::tls::validity::Validity;
 use crate::tls::{provider, signature};
 use detcd_config::PortTls;

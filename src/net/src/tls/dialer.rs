@@ -3,13 +3,13 @@
 use crate::connect::{Connect, MEMBER_WINDOW, with_window};
 use crate::listen;
 use crate::route::Route;
+use crate::tls::anchor::Anchor;
 use crate::tls::certificate::Usage;
 use crate::tls::checks::CertificatePolicy;
 use crate::tls::error::TlsError;
 use crate::tls::identity::Identity;
 use crate::tls::provider;
 use crate::tls::reloader::Reloader;
-use crate::tls::removed_cas::Anchor;
 use crate::tls::revocable::Revocable;
 use crate::tls::server::{is_tls_error, reason};
 use crate::tls::sockets::SocketOptions;

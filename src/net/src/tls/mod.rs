@@ -13,6 +13,7 @@
 //!
 //! `provider` chooses the algorithms, and `sockets` opens all sockets.
 
+mod anchor;
 pub mod certificate;
 pub(crate) mod chain;
 pub(crate) mod checks;

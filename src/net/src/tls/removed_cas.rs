@@ -4,14 +4,13 @@
 //! been stable for a while. On the peer port, new handshakes must also show that the members do
 //! not need the old connections, because a truncated file must not cost the quorum.
 
-use crate::tls::certificate::{Certificate, Usage};
-use crate::tls::checks::{CertificatePolicy, TrustedCas};
+use crate::tls::certificate::Usage;
+use crate::tls::chain::Roots;
+use crate::tls::checks::CertificatePolicy;
 use crate::tls::dialer::MemberDialer;
 use crate::tls::identity::Identity;
-use detcd_env::locks::Mutex;
 use detcd_env::{Clock, RateLimiter};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long the CA file must stay unchanged. This covers a file that is rewritten in place.
@@ -22,59 +21,6 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_secs(3);
 /// The interval between warnings about peer connections that must stay open.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-
-/// The trusted CA that verified one or more established connections.
-#[derive(Debug)]
-pub(crate) struct Anchor {
-    ca: Certificate,
-    is_withdrawn: AtomicBool,
-}
-
-impl Anchor {
-    pub(super) fn new(ca: Certificate) -> Arc<Anchor> {
-        Arc::new(Anchor { ca, is_withdrawn: AtomicBool::new(false) })
-    }
-
-    /// Whether the connections must end.
-    pub(super) fn is_withdrawn(&self) -> bool {
-        self.is_withdrawn.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn withdraw(&self) {
-        self.is_withdrawn.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether `trusted` lacks this CA. A CA that was renewed with the same key and name is the
-    /// same CA.
-    pub(super) fn is_missing_from(&self, trusted: &TrustedCas) -> bool {
-        let identity = |ca: &Certificate| (ca.0.subject().der(), ca.key());
-        !trusted.roots.all().any(|ca| *ca == self.ca)
-            && !trusted.roots.all().any(|ca| identity(ca) == identity(&self.ca))
-    }
-}
-
-/// The anchors of a port's inbound connections. Connections with the same CA share one, so the cost
-/// of a check does not depend on their number.
-#[derive(Debug, Default)]
-pub(crate) struct InboundAnchors(Mutex<Vec<Weak<Anchor>>>);
-
-impl InboundAnchors {
-    /// Returns the anchor for a new connection that `ca` has verified.
-    pub(super) fn get(&self, ca: &Certificate) -> Arc<Anchor> {
-        if let Some(anchor) = self.in_use().into_iter().find(|anchor| anchor.ca == *ca) {
-            return anchor;
-        }
-        let anchor = Anchor::new(ca.clone());
-        self.0.lock().push(Arc::downgrade(&anchor));
-        anchor
-    }
-
-    fn in_use(&self) -> Vec<Arc<Anchor>> {
-        let mut anchors = self.0.lock();
-        anchors.retain(|anchor| anchor.upgrade().is_some_and(|anchor| !anchor.is_withdrawn()));
-        anchors.iter().filter_map(Weak::upgrade).collect()
-    }
-}
 
 /// Applies removals from one port's CA file to its established connections.
 pub(super) struct RemovedCas {
@@ -105,12 +51,13 @@ impl RemovedCas {
         let logged = RateLimiter::every(LOG_INTERVAL);
         loop {
             clock.sleep(INTERVAL).await;
-            let Some(trusted) = file.stable_for(STABLE_PERIOD) else { continue };
+            let Some(stable) = file.stable_for(STABLE_PERIOD) else { continue };
+            let trusted = &stable.roots;
             let mut inbound = self.checks.inbound.in_use();
-            inbound.retain(|anchor| anchor.is_missing_from(&trusted));
+            inbound.retain(|anchor| anchor.is_missing_from(trusted));
 
             if let Some(peers) = &self.peers
-                && let Err(cause) = peers.reconnect(&trusted, !inbound.is_empty(), clock).await
+                && let Err(cause) = peers.reconnect(trusted, !inbound.is_empty(), clock).await
             {
                 if logged.allows(clock.now()).is_some() {
                     tracing::warn!(
@@ -139,7 +86,7 @@ impl Peers {
     /// link works as long as either side can dial.
     async fn reconnect(
         &self,
-        trusted: &TrustedCas,
+        trusted: &Roots,
         has_untrusted_inbound: bool,
         clock: &dyn Clock,
     ) -> Result<(), StillNeeded> {
@@ -153,7 +100,7 @@ impl Peers {
             && let Some((leaf, intermediates)) = identity.chain().split_first()
         {
             let now = clock.wall().as_secs();
-            let verified = trusted.roots.verify(leaf, intermediates, Usage::Client, now);
+            let verified = trusted.verify(leaf, intermediates, Usage::Client, now);
             verified.map_err(|_| StillNeeded::OwnCertificate)?;
         }
 

@@ -1,11 +1,11 @@
 //! Ends a connection once the remote certificate is revoked, or its CA is no longer trusted.
 
 use crate::listen;
+use crate::tls::anchor::Anchor;
 use crate::tls::certificate::Certificate;
 use crate::tls::chain::INTERMEDIATES_MAX;
 use crate::tls::checks::{CertificatePolicy, Serials};
 use crate::tls::reloaded::Reloadable;
-use crate::tls::removed_cas::Anchor;
 use crate::tls::stream::{Socket, Stream};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
