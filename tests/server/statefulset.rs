@@ -80,7 +80,8 @@ async fn pod_0_bootstraps_only_if_no_earlier_cluster_is_recorded() {
 
     // The member gets its service account in a private mount namespace.
     let script = format!(
-        r#"{mount} && cp {} {ACCOUNT}/ca.crt && echo a | tee {ACCOUNT}/token > {ACCOUNT}/namespace &&
+        r#"{mount} && cp {} {ACCOUNT}/ca.crt &&
+           echo a | tee {ACCOUNT}/token > {ACCOUNT}/namespace &&
            KUBERNETES_SERVICE_HOST=127.0.0.1 KUBERNETES_SERVICE_PORT={port} exec "$@""#,
         certificates.ca()
     );
