@@ -113,7 +113,8 @@ async fn a_single_member_stops_and_is_salvaged() {
     let url = cluster.endpoints().remove(0);
     let dir = cluster.members[0].dir.clone();
     fill(&url).await;
-    let last = status(&url).await.unwrap().raft_index;
+    let before = status(&url).await.unwrap();
+    let last = before.raft_index;
 
     cluster.kill(0).unwrap();
     flip_wal_value(&dir, "value-30");
@@ -129,6 +130,10 @@ async fn a_single_member_stops_and_is_salvaged() {
     cluster.spawn(0).unwrap();
     cluster.wait_ready(0, TIMEOUT).unwrap();
     assert_eq!(keys_with_prefix(&url, "key/").await.len(), 30);
+
+    // Clients have seen the revisions of the lost puts.
+    let revision = put(&url, "key/30", "other").await.unwrap().header.unwrap().revision;
+    assert!(revision > before.header.unwrap().revision, "revision {revision} was reused");
 }
 
 /// Makes a single member discard the entries covered by its checkpoint by corrupting one of them.

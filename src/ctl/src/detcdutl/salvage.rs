@@ -7,10 +7,12 @@ use crate::detcdutl::stopped_member::{Access, StoppedMember};
 use crate::detcdutl::wal_dir::WalDirFlag;
 use anyhow::{Result, bail};
 use detcd_env::RealDisk;
-use detcd_raft::Loss;
+use detcd_raft::{Entry, EntryKind, Loss};
+use detcd_state::apply::forced_jump;
 use detcd_storage::{DataDir, FIRST_SEGMENT_BYTES, ReadableLog, SalvagedBackup, WalOptions};
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Recover the readable data from a stopped member, and report what was lost.
 #[derive(clap::Args)]
@@ -110,7 +112,7 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<()> {
 
 /// Replaces the log with its intact prefix, and prints how to start the member.
 async fn rewrite_log(member: StoppedMember, loss: Loss) -> Result<()> {
-    let StoppedMember { dir, mut votes, found } = member;
+    let StoppedMember { dir, mut votes, mut found } = member;
 
     // Recording the loss restricts the member's votes until it has recovered. A single-member
     // cluster has no peer to recover from, so no loss is recorded.
@@ -118,6 +120,14 @@ async fn rewrite_log(member: StoppedMember, loss: Loss) -> Result<()> {
     let is_alone = found.is_alone == Some(true)
         && members.voters.iter().chain(&members.learners).eq([&found.metadata.member_id]);
     let recorded = if is_alone { Loss::None } else { loss };
+
+    // Such a member continues without entries whose revisions its clients may have seen.
+    if is_alone && loss != Loss::None {
+        let (term, last) = found.last_kept_entry();
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let data = forced_jump(now, /* nonce */ now.as_nanos() as u64);
+        found.entries.push(Entry { term, index: last + 1, kind: EntryKind::Normal, data });
+    }
 
     let options = WalOptions { first_segment_bytes: FIRST_SEGMENT_BYTES, ..WalOptions::default() };
     let copy = found.write(&dir, &mut votes, recorded, options).await?;

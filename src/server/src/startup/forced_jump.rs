@@ -3,12 +3,9 @@
 
 use super::server_config::ServerConfig;
 use detcd_env::Env;
-use detcd_proto::raftpb::ClusterVersion;
 use detcd_raft::{Entry, EntryKind, HardState, Loss};
+use detcd_state::apply::forced_jump;
 use detcd_state::apply::operations::REVISION_JUMPS;
-use detcd_state::apply::request::{self, Op};
-use detcd_state::auth::Identity;
-use detcd_state::mvcc::revision_at;
 use detcd_storage::{DataDir, FIRST_TERM, WalBatch, WalState};
 
 /// An empty file next to the vote files, which shows that the member has started without the flag
@@ -38,13 +35,7 @@ impl ForcedJump<'_> {
             return batch;
         }
 
-        let jump = Op::ClusterVersion(ClusterVersion {
-            version: String::new(),
-            feature_version: REVISION_JUMPS,
-            jump_revision: revision_at(self.env.clock.wall()),
-            is_forced: true,
-        });
-        let data = request::encode_with_nonce(0, self.env.clock.nonce(), &Identity::Server, jump);
+        let data = forced_jump(self.env.clock.wall(), self.env.clock.nonce());
 
         let hard_state = batch.hard_state.as_mut().expect("the batch commits the whole log");
         hard_state.commit += 1;

@@ -13,6 +13,7 @@
 //! - `outcome`: an entry's response, watch events and membership change.
 //! - `machine`: `StateMachine` itself.
 //! - `membership_log`: the membership after entries that are not applied yet.
+//! - `forced_jump`: the entry that jumps the revision after a forced start.
 //! - `lineage`: the stamps and the origin, which tell two histories of a cluster apart.
 //! - `compatibility`: decides whether this build can interpret a checkpoint or an entry.
 //! - `snapshot`: converts the state machine to and from a checkpoint.
@@ -23,6 +24,7 @@
 
 pub mod buckets;
 pub mod compatibility;
+mod forced_jump;
 pub mod lineage;
 pub(crate) mod machine;
 mod membership_log;
@@ -33,6 +35,7 @@ pub mod request;
 pub(crate) mod snapshot;
 pub mod validation;
 
+pub use forced_jump::forced_jump;
 pub use machine::{ApplyingEntry, InvalidEntry, Position, StateMachine};
 pub use membership_log::members_after;
 pub use outcome::{AuthEvent, LeaseEvent, Outcome, Response, RevisionChanges};
