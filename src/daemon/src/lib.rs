@@ -189,8 +189,7 @@ async fn serve(
     let scaling = Scaling::new(&server_config, &env);
 
     // While the server starts, its ports already respond to probes and to other members.
-    let policy = HostPolicy::new(&config.cors, &config.host_whitelist);
-    let policy = policy.advertising(&config.advertise_client_urls);
+    let policy = host_policy(config);
     let Ports { clients, probes, peers, .. } = &ports;
     let empty = empty_member(&server_config, &env);
     let waits = Signal::new(None);
@@ -240,6 +239,11 @@ async fn serve(
         flight.finish(ended.as_ref().err().map(|failure| &failure.reason), FLIGHT_STOP).await;
     }
     ended
+}
+
+/// The host names and origins that the client ports accept.
+fn host_policy(config: &Config) -> HostPolicy {
+    HostPolicy::new(&config.cors, &config.host_whitelist).advertising(&config.advertise_client_urls)
 }
 
 /// Completes the server configuration, and rejects a data directory that must not be modified, even

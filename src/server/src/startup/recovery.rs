@@ -75,9 +75,8 @@ impl Recovery {
 
 /// Opens the data directory, or creates it on first startup.
 pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery, StartError> {
-    let disk = env.disk.clone();
     let wal_dir = config.wal_dir.as_deref();
-    let data_dir = DataDir::open_with_wal(disk, &config.data_dir, wal_dir).await?;
+    let data_dir = DataDir::open_with_wal(env.disk.clone(), &config.data_dir, wal_dir).await?;
     check_halted(&data_dir, config).await?;
 
     let Opened { found, mut votes, remotes } = open_or_repair(&data_dir, config, env).await?;
@@ -132,10 +131,8 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
         log.entries.extend(batch.entries);
 
         // The operator has declared this log authoritative.
-        vote.term = log.hard_state.term;
-        vote.vote = log.hard_state.vote;
-        vote.loss = Loss::None;
-        vote.is_alone = true;
+        let term = log.hard_state.term;
+        vote = Vote { term, vote: None, loss: Loss::None, is_alone: true, ..vote };
         votes.store(vote).await?;
         clear_halt_marker(&data_dir).await?;
         record_forced_cluster(&data_dir, was_forced).await?;

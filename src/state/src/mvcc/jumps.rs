@@ -10,7 +10,6 @@
 //! A client that names a skipped revision has seen a lost write, so it gets `Compacted` and
 //! reloads. A jump writes no record: the keys at `to` are those at `from`.
 
-use crate::mvcc::store::Store;
 use prost::Message;
 use std::time::Duration;
 
@@ -69,6 +68,26 @@ impl Jumps {
         }
     }
 
+    /// Records a jump to the `proposed` revision, or by a fixed distance if `from` has reached it.
+    /// Returns the new revision.
+    pub(super) fn push(&mut self, from: i64, proposed: i64) -> i64 {
+        let to = if proposed > from { proposed } else { from + FALLBACK_REVISIONS };
+        self.completed.push(Jump { from, to });
+        self.is_pending = false;
+        to
+    }
+
+    /// The revision that is `count` writes before `current`.
+    pub(super) fn count_back(&self, current: i64, count: i64) -> i64 {
+        let mut revision = current.saturating_sub(count);
+        for jump in self.completed.iter().rev() {
+            if revision < jump.to {
+                revision = revision.saturating_sub(jump.to - jump.from);
+            }
+        }
+        revision
+    }
+
     /// Whether the jumps ascend, which a decoder must check.
     pub(crate) fn is_valid(&self) -> bool {
         let ends = self.completed.iter().flat_map(|jump| [jump.from, jump.to]);
@@ -110,41 +129,10 @@ impl JumpFinder {
     }
 }
 
-impl Store {
-    /// The completed jumps, and whether one is pending.
-    pub fn jumps(&self) -> &Jumps {
-        &self.jumps
-    }
-
-    /// Sets the jumps of a store that was loaded from a checkpoint.
-    pub(crate) fn set_jumps(&mut self, jumps: Jumps) {
-        self.jumps = jumps;
-    }
-
-    /// Jumps to the `proposed` revision, or by a fixed distance if the store has reached it.
-    pub(crate) fn jump(&mut self, proposed: i64) {
-        let from = self.revision;
-        self.revision = if proposed > from { proposed } else { from + FALLBACK_REVISIONS };
-        self.jumps.completed.push(Jump { from, to: self.revision });
-        self.jumps.is_pending = false;
-    }
-
-    /// The revision before the last `count` writes. Skipped revisions do not count, or a single
-    /// jump would exceed any retention.
-    pub fn revision_before(&self, count: i64) -> i64 {
-        let mut revision = self.revision.saturating_sub(count);
-        for jump in self.jumps.completed.iter().rev() {
-            if revision < jump.to {
-                revision = revision.saturating_sub(jump.to - jump.from);
-            }
-        }
-        revision
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mvcc::store::Store;
     use detcd_proto::Error;
     use detcd_proto::etcdserverpb::{PutRequest, RangeRequest};
 

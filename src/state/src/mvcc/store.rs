@@ -117,6 +117,27 @@ impl Store {
         self.revision = self.revision.saturating_add_unsigned(count);
     }
 
+    /// The completed jumps, and whether one is pending.
+    pub fn jumps(&self) -> &Jumps {
+        &self.jumps
+    }
+
+    /// Sets the jumps of a store that was loaded from a checkpoint.
+    pub(crate) fn set_jumps(&mut self, jumps: Jumps) {
+        self.jumps = jumps;
+    }
+
+    /// Jumps to the `proposed` revision, or by a fixed distance if the store has reached it.
+    pub(crate) fn jump(&mut self, proposed: i64) {
+        self.revision = self.jumps.push(self.revision, proposed);
+    }
+
+    /// The revision before the last `count` writes. Skipped revisions do not count, or a single
+    /// jump would exceed any retention.
+    pub fn revision_before(&self, count: i64) -> i64 {
+        self.jumps.count_back(self.revision, count)
+    }
+
     /// The revision of the last transaction that changed something, or of a later jump.
     pub fn revision(&self) -> i64 {
         self.revision

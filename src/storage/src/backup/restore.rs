@@ -210,7 +210,7 @@ impl BackupFile {
             Ok(record)
         });
 
-        // The member that wrote the marker has no such record, so it must not be restored or hashed.
+        // The member that wrote the marker has no such record, so it isn't restored or hashed.
         records.try_filter(|record| ready(Some(record.revision.main) != self.marker)).boxed()
     }
 
@@ -522,8 +522,8 @@ pub fn restore_as<'a>(
     })
 }
 
-/// The revisions and jumps with which the restored store starts, once `finder` has seen all records.
-/// See `RestoreOptions::bump_revision` for `bump`.
+/// The revisions and jumps with which the restored store starts, once `finder` has seen all
+/// records. See `RestoreOptions::bump_revision` for `bump`.
 fn first_revisions(
     backup: &BackupFile,
     finder: JumpFinder,

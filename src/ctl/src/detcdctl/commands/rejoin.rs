@@ -108,9 +108,9 @@ enum RejoinError {
     OtherMember { own: u64, steps: NextSteps },
     #[error(
         "this data directory belongs to member {own:x} of another history than the cluster at \
-         --endpoints. That cluster was restored, or started on empty or old disks, so this directory \
-         may hold data that it lacks: see docs/runbooks/disaster.md. Nothing was changed. To join \
-         that cluster without this data, {steps}"
+         --endpoints. That cluster was restored, or started on empty or old disks, so this \
+         directory may hold data that it lacks: see docs/runbooks/disaster.md. Nothing was \
+         changed. To join that cluster without this data, {steps}"
     )]
     OtherHistory { own: u64, steps: NextSteps },
     #[error(
