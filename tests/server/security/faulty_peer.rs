@@ -154,9 +154,10 @@ fn proposal(term: u64, entries: Vec<Bytes>) -> PeerBatch {
 }
 
 fn batch(term: u64, payload: raft_message::Payload) -> PeerBatch {
-    let messages = vec![
-        RaftMessage { term, payload: Some(payload), ..Default::default() }.encode_to_vec().into(),
-    ];
+    // A sender that has committed nothing fits any history.
+    let anchor = Some(raftpb::Anchor::default());
+    let message = RaftMessage { term, payload: Some(payload), anchor, ..Default::default() };
+    let messages = vec![message.encode_to_vec().into()];
     let batch = PeerBatch { messages, lane: raftpb::Lane::Bulk.into(), ..Default::default() };
     PeerBatch { checksum: Some(batch_checksum(&batch)), ..batch }
 }
