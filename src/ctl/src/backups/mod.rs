@@ -14,7 +14,7 @@ use detcd_config::url::Url;
 use detcd_env::escape::shell_word;
 use detcd_env::{Disk, RealDisk, Resolver};
 use detcd_net::check_advertised;
-use detcd_state::mvcc::HashResult;
+use detcd_state::mvcc::{HashResult, JumpFinder, Jumps};
 use detcd_storage::{
     BackupDefect, BackupError, BackupFile, BackupStatus, RestoreOptions, Wal, initial_cluster,
     is_restore_unfinished, restore,
@@ -336,15 +336,36 @@ pub(crate) fn is_backup_name(name: &str) -> bool {
     date.len() == 8 && time.len() == 6 && has_only_digits
 }
 
+/// Which revisions a backup's history includes.
+pub(crate) struct Revisions {
+    pub(crate) last: i64,
+    jumps: Jumps,
+}
+
+impl Revisions {
+    /// Reads the revisions of a backup. Does not verify the file's checksum.
+    pub(crate) async fn of(file: &Path) -> Result<Revisions, BackupError> {
+        let backup = BackupFile::open(&RealDisk::blocking(), file, true).await?;
+        let mut finder = JumpFinder::new(backup.decode().await?.compact_revision);
+        let mut records = backup.records();
+        while let Some(record) = records.try_next().await? {
+            finder.push(record.revision.main);
+        }
+
+        let (last, jumps) = finder.finish(backup.marker());
+        Ok(Revisions { last, jumps })
+    }
+
+    /// Whether another backup at `revision` has writes that this one lacks, because it is later or
+    /// a restore has jumped over it.
+    pub(crate) fn lack(&self, revision: i64) -> bool {
+        revision > self.last || self.jumps.skips(revision)
+    }
+}
+
 /// The revision of a backup. Does not verify the file's checksum.
 pub(crate) async fn revision_of(file: &Path) -> Result<i64, BackupError> {
-    let backup = BackupFile::open(&RealDisk::blocking(), file, true).await?;
-    let revisions = backup.records().map_ok(|record| record.revision.main);
-    let last_record = revisions.try_fold(0, async |_, revision| Ok(revision)).await?;
-
-    // A compaction or a jump can be later than all records, and an empty store is at revision 1.
-    let compact_revision = backup.decode().await?.compact_revision;
-    Ok(backup.marker().unwrap_or(last_record.max(compact_revision).max(1)))
+    Ok(Revisions::of(file).await?.last)
 }
 
 /// The newest backup in a directory.

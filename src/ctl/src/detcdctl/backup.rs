@@ -1,6 +1,6 @@
 //! `backup`: writes backups to a directory, verifies each one, and optionally prunes old ones.
 
-use crate::backups::{PREFIX, SUFFIX, list, revision_of};
+use crate::backups::{PREFIX, Revisions, SUFFIX, list, revision_of};
 use crate::detcdctl::archive::target;
 use crate::detcdctl::args::exactly;
 use crate::detcdctl::commands::snapshot;
@@ -82,8 +82,8 @@ pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command
 
     loop {
         let done = take_backup(&dir, options).await;
-        if let Ok((path, checked)) = &done {
-            delete_old(&dir, keep, path, checked.revision).await?;
+        if let Ok((path, _)) = &done {
+            delete_old(&dir, keep, path).await?;
             // The container image has no `ls`, so this is the only way to see the backups there.
             for path in list(&dir)? {
                 eprintln!("kept {}", path.display());
@@ -246,12 +246,12 @@ fn file_name(time: SystemTime) -> String {
 
 /// Deletes all but the newest `keep` backups, except for:
 ///
-/// - a backup with a higher revision than the newest (`revision`), which may be the last copy of
-///   data that the cluster has since lost;
+/// - a backup at a revision that the newest lacks, which may be the last copy of data that the
+///   cluster has since lost;
 /// - an unreadable backup, for which the same may be true;
 /// - every backup that was compared with the cluster, if the newest was not. Otherwise, a job that
 ///   is retried during an outage would replace good backups with stale ones.
-async fn delete_old(dir: &Path, keep: usize, newest: &Path, revision: i64) -> Result<()> {
+async fn delete_old(dir: &Path, keep: usize, newest: &Path) -> Result<()> {
     // Names that sort after the newest backup came from a clock that was ahead, so treat them as
     // old.
     let mut paths = list(dir)?;
@@ -261,9 +261,15 @@ async fn delete_old(dir: &Path, keep: usize, newest: &Path, revision: i64) -> Re
     }
 
     let old = if keep == 0 { 0 } else { paths.len().saturating_sub(keep) };
+    if old == 0 {
+        return Ok(());
+    }
+
+    let revisions =
+        Revisions::of(newest).await.map_err(|error| prefixed(newest.display(), error))?;
     for path in &paths[..old] {
         match revision_of(path).await {
-            Ok(old_revision) if old_revision > revision => {}
+            Ok(old_revision) if revisions.lack(old_revision) => {}
             Ok(_) => {
                 fs::remove_file(path).map_err(|error| prefixed(path.display(), error))?;
                 eprintln!("deleted {}", path.display());
@@ -315,7 +321,7 @@ mod tests {
         let unreadable = dir.join("detcd-20250101-000000.db");
         fs::write(&unreadable, "").unwrap();
 
-        delete_old(&dir, 1, &dir.join(files[1]), 1).await.unwrap();
+        delete_old(&dir, 1, &dir.join(files[1])).await.unwrap();
         assert!(unreadable.exists());
         let left = files.map(|name| dir.join(name).exists());
         fs::remove_dir_all(&dir).unwrap();
@@ -331,7 +337,7 @@ mod tests {
             fs::write(path, empty_backup()).unwrap();
         }
 
-        delete_old(&dir, 1, &new, 1).await.unwrap();
+        delete_old(&dir, 1, &new).await.unwrap();
 
         let left = list(&dir).unwrap();
         fs::remove_dir_all(&dir).unwrap();

@@ -143,12 +143,45 @@ fn snapshot_of_a_lagging_member_does_not_replace_a_newer_one() {
     cluster.kill(0).unwrap();
     cluster.kill(1).unwrap();
     cluster.signal(2, "-CONT").unwrap();
-    assert_fails(&run(&urls[2], &split_args(&line), ""), "but the member is at 1.");
+    assert_fails(&run(&urls[2], &split_args(&line), ""), "it is at 1.");
     assert!(fs::read(&file).unwrap() == newer);
 
     // A damaged snapshot is not worth keeping.
     fs::write(&file, &newer[..100]).unwrap();
     stdout_of(&urls[2], &line, "");
+}
+
+#[test]
+fn backups_with_writes_that_a_restore_has_lost_are_kept() {
+    let mut cluster = start(1, &[]);
+    let url = &cluster.endpoints()[0];
+    let member = &cluster.members[0];
+    let dir = member.dir.parent().unwrap().to_path_buf();
+    let ctl = |line: &str| detcdctl(url).current_dir(&dir).args(split_args(line)).run();
+
+    for line in ["snapshot save early.db", "put precious 1", "snapshot save late.db"] {
+        ctl(line).into_result().unwrap();
+    }
+    let late = dir.join("backups/detcd-20200101-000000.db");
+    let early = dir.join("backups/detcd-20190101-000000.db");
+    fs::create_dir(dir.join("backups")).unwrap();
+    fs::copy(dir.join("late.db"), &late).unwrap();
+    fs::copy(dir.join("early.db"), &early).unwrap();
+
+    let mut restore = detcdutl();
+    restore.current_dir(&dir).args(["snapshot", "restore", "early.db", "--name=m0", "--data-dir"]);
+    restore.arg(&member.dir).arg(format!("--initial-cluster=m0={}", member.peer_url));
+    restore.arg(format!("--initial-advertise-peer-urls={}", member.peer_url));
+    cluster.kill(0).unwrap();
+    cluster.wipe(0).unwrap();
+    restore.run_ok();
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, std::time::Duration::from_secs(60)).unwrap();
+
+    // The jump has taken the revision past that of the lost put.
+    assert_fails(&ctl("snapshot save late.db"), "was not replaced");
+    ctl("backup backups --keep 1").into_result().unwrap();
+    assert!(late.exists() && !early.exists());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! `snapshot save`: writes a backup to a file.
 
-use crate::backups::{self, revision_of};
+use crate::backups::{self, Revisions, revision_of};
 use crate::command_line::output_path;
 use crate::detcdctl::args::exactly;
 use crate::detcdctl::failure::cause::BadArgument;
@@ -78,18 +78,19 @@ pub(crate) async fn save(words: Vec<PathBuf>, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Renames `part` to `path`, unless that is a snapshot with a higher revision, which may be the
-/// last copy of writes that the member lacks.
+/// Renames `part` to `path`, unless that is a snapshot at a revision that `part` lacks, which may
+/// be the last copy of some writes.
 async fn publish_unless_older(part: PartialFile, path: &Path) -> Result<()> {
     if let Some(existing) = existing_revision(path).await? {
-        let downloaded = revision_of(part.path()).await;
+        let downloaded = Revisions::of(part.path()).await;
         let downloaded = downloaded.map_err(|error| prefixed("the snapshot is unusable", error))?;
-        if downloaded < existing {
+        if downloaded.lack(existing) {
             let text = format!(
-                "{} was not replaced, because it is at revision {existing}, but the member is at \
-                 {downloaded}. The member may be lagging, have lost data or belong to another \
-                 cluster. Use another member or another file name",
-                path.display()
+                "{} was not replaced, because it is at revision {existing}, which the member \
+                 never reached or has skipped: it is at {}. The member may be lagging, have been \
+                 restored or belong to another cluster. Use another member or another file name",
+                path.display(),
+                downloaded.last
             );
             return Err(Failure::of(printable(&text)).explained());
         }
