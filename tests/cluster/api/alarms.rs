@@ -29,6 +29,9 @@ async fn nospace_raised_by_a_client_stays_until_it_is_disarmed() {
     tokio::time::sleep(Duration::from_millis(2_500)).await;
     assert_no_space("the alarm should stay", put(&url, "key", "value").await);
 
+    let report = crate::support::tools::doctor(&url);
+    assert!(report.contains("a client has probably raised it"), "{report}");
+
     ctl(&url, "alarm disarm");
     put(&url, "key", "value").await.unwrap();
 }

@@ -114,10 +114,20 @@ fn check_alarms(probes: &[Probe], report: &mut Report) {
     // A memory alarm stays raised until the keys use less than 90% of their memory quota.
     let out_of_memory =
         probes.iter().find(|probe| probe.metrics.as_ref().map(key_memory_ratio) >= Some(0.9));
+    // A member that does not respond may be the one that is full.
+    let has_room = probes.iter().all(|probe| {
+        let ratio = probe.responses.as_ref().map(quota_ratio);
+        ratio.is_ok_and(|ratio| ratio > 0.0 && ratio < QUOTA_RATIO_MAX)
+    });
     if has_nospace && let Some(probe) = out_of_memory {
         let message =
             format!("{} has run out of memory for keys, so writes are rejected.", probe.name());
         report.add(Broken, LIMITS, message, FEWER_KEYS);
+    } else if has_nospace && has_room {
+        let message = "The NOSPACE alarm rejects writes although the quota is not used up, so a \
+                       client has probably raised it to stop them.";
+        let remedy = "Once writes may resume, clear the alarm: detcdctl alarm disarm";
+        report.add(Broken, SPACE, message.to_string(), remedy);
     } else if has_nospace {
         let message = "The quota is exceeded, so writes are rejected.".to_string();
         let remedy =
