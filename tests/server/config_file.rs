@@ -69,7 +69,7 @@ fn peers(keys: &str) -> String {
 #[test]
 fn blank_file_is_rejected_but_one_with_only_comments_is_not() {
     let dir = Directory::new();
-    for blank in ["", "\n", " \t\r\n\n", "\u{feff}", "---\n"] {
+    for blank in ["", "\n", " \t\r\n\n", "\u{feff}", "---\n", "null\n", "---\n...\n"] {
         dir.assert_rejected(blank, "file.yml: the configuration file is empty");
     }
     dir.assert_accepted("# Only defaults.\n");

@@ -96,7 +96,7 @@ pub fn to_text(contents: Vec<u8>) -> io::Result<String> {
 /// wrong shape.
 pub fn parse(text: &str) -> Result<ExplicitFlags, ConfigError> {
     // A full disk or a failed template leaves such a file, and the defaults protect nothing.
-    if text.lines().all(|line| matches!(line.trim(), "" | "---")) {
+    if text.lines().all(|line| matches!(line.trim(), "" | "---" | "..." | "null" | "~")) {
         return Err(YamlError::Blank.into());
     }
     let root = tree::parse(text).map_err(YamlError::Syntax)?;
