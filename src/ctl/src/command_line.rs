@@ -95,8 +95,8 @@ fn check_stray_words(matches: &ArgMatches, words: &[OsString]) -> Result<(), Usa
         if looks_like_endpoint(&word) {
             return Err(UsageError::StrayEndpoint(word));
         }
-        // Word processors and blogs turn `--` into an en or em dash.
-        if word.starts_with(['\u{2013}', '\u{2014}']) {
+        // Word processors turn `--` into a dash, and a broken line continuation adds a space.
+        if word.trim_start().starts_with(['\u{2013}', '\u{2014}', '-']) {
             return Err(UsageError::StrayDash(word));
         }
 
@@ -113,11 +113,17 @@ fn check_stray_words(matches: &ArgMatches, words: &[OsString]) -> Result<(), Usa
     Ok(())
 }
 
-/// Whether `word` has a port or a scheme, or is an IP address or a domain name.
+/// Whether `word` has a port or a scheme, or is an IP address, a domain name, or a numbered host
+/// name such as `etcd-2`.
 fn looks_like_endpoint(word: &str) -> bool {
+    let is_numbered = word.starts_with(char::is_alphabetic) && word.contains(char::is_numeric);
     let is_domain =
         word.rsplit_once('.').is_some_and(|(_, last)| last.starts_with(char::is_alphabetic));
-    word.contains([':', ',']) || word == "localhost" || is_domain || word.parse::<IpAddr>().is_ok()
+    word.contains([':', ','])
+        || word == "localhost"
+        || is_domain
+        || is_numbered
+        || word.parse::<IpAddr>().is_ok()
 }
 
 /// Whether a person would read `text` as false. Go accepts only some of these spellings.

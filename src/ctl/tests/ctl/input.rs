@@ -112,7 +112,15 @@ fn command_without_operands_rejects_only_words_that_suggest_another_meaning() {
     stdout_of(url, "\"\" member \"\" list", "");
     detcdutl().args(["version", ""]).run_ok();
 
-    for word in ["127.0.0.1", "localhost", "m1.test", "\u{2013}cluster", "--cluster no"] {
+    for word in [
+        "127.0.0.1",
+        "localhost",
+        "m1.test",
+        "etcd-2",
+        "\" --cluster\"",
+        "\u{2013}cluster",
+        "--cluster no",
+    ] {
         assert_rejected(url, &format!("defrag {word}"), "", "unexpected argument");
     }
     assert_rejected(url, "endpoint health --cluster false", "", "write --cluster=false");
@@ -147,6 +155,19 @@ fn del_rejects_two_unrelated_arguments() {
 }
 
 #[test]
+fn grant_rejects_a_path_with_an_unrelated_range_end() {
+    let cluster = start(1, &[]);
+    let url = &cluster.endpoints()[0];
+    stdout_of(url, "role add r", "");
+
+    assert_rejected(url, "role grant-permission r readwrite /app/my key", "", "pass --range");
+    assert_rejected(url, "role grant-permission r read app/ --prefix=false true", "", "--range");
+    for keys in ["a z", "/a /z", "/ 0", "app/ app0", "/app/my key --range"] {
+        stdout_of(url, &format!("role grant-permission r read {keys}"), "");
+    }
+}
+
+#[test]
 fn transaction_may_have_comments() {
     let cluster = start(1, &[]);
     let url = &cluster.endpoints()[0];
@@ -157,6 +178,9 @@ fn transaction_may_have_comments() {
     stdout_of(url, "txn", input);
     assert_eq!(stdout_of(url, "get a z --print-value-only", ""), "1\n#fff\nx # y\n#\n");
     assert_eq!(stdout_of(url, "txn", input), "FAILURE\n\na\n1\n");
+
+    // The empty line after this comment ends the comparisons, so the put would never run.
+    assert_rejected(url, "txn", "# header\n\n\nput b 1\n\n", "can never run");
 
     // These may be values that lack their quotes.
     assert_rejected(url, "txn", "\nput a bug #5\n\n\n", "unexpected argument");

@@ -1,10 +1,11 @@
 //! `auth`, `user` and `role`: authentication and role-based access control.
 
 use crate::detcdctl::args::{at_most, bytes, exactly, lossy};
-use crate::detcdctl::commands::keys::UNBOUNDED;
+use crate::detcdctl::commands::keys::{UNBOUNDED, share_prefix};
 use crate::detcdctl::failure::cause::{BadArgument, Cause};
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
+use crate::detcdctl::output::quoting::quote;
 use crate::detcdctl::output::{Format, lines, print};
 use crate::detcdctl::password::{ask_new_password, check_new_password, read_new_password};
 use crate::help::{KEY, RANGE_END, examples, positionals};
@@ -150,7 +151,13 @@ pub(crate) enum Role {
     #[command(after_help = examples(&[
         "detcdctl role grant-permission app readwrite /config/ --prefix",
     ]))]
-    GrantPermission(Keys),
+    GrantPermission {
+        #[command(flatten)]
+        keys: Keys,
+        /// Grant a range even if KEY is a path and RANGE_END is unrelated to it.
+        #[arg(long)]
+        range: bool,
+    },
     /// Revoke a role's access to a key or range.
     #[command(help_template = positionals(&[("<ROLE>", "Role name"), KEY, RANGE_END]))]
     RevokePermission(Keys),
@@ -410,7 +417,7 @@ pub(crate) async fn role(args: Role, options: &Options) -> Result<()> {
                 },
             );
         }
-        Role::GrantPermission(args) => grant(args, options).await?,
+        Role::GrantPermission { keys, range } => grant(keys, range, options).await?,
         Role::RevokePermission(args) => revoke(args, options).await?,
     }
     Ok(())
@@ -420,7 +427,23 @@ fn role_name(word: &[u8]) -> Result<String> {
     String::from_utf8(word.to_vec()).map_err(|_| Failure::usage("the role name is not valid UTF-8"))
 }
 
-async fn grant(args: Keys, options: &Options) -> Result<()> {
+/// Rejects a range whose `end` is probably the rest of an unquoted path, as in `/app/my key`. Such
+/// a range usually covers most of the keys.
+fn check_range_is_intended(key: &[u8], end: &Bytes) -> Result<()> {
+    let is_usual_end = end.is_empty() || *end == UNBOUNDED || *end == prefix_end(key);
+    if is_usual_end || !key.contains(&b'/') || end.contains(&b'/') || share_prefix(key, end) {
+        return Ok(());
+    }
+    let text = format!(
+        "this would grant all keys from {} to {}. Quote a key that contains spaces, or pass \
+         --range to grant that range",
+        quote(key),
+        quote(end)
+    );
+    Err(Failure::usage(text).explained())
+}
+
+async fn grant(args: Keys, has_range_flag: bool, options: &Options) -> Result<()> {
     let words = &args.words;
     if words.len() < 3 {
         return Err(Failure::usage(
@@ -435,6 +458,9 @@ async fn grant(args: Keys, options: &Options) -> Result<()> {
         return Err(Failure::usage(format!("invalid permission type: {kind}")));
     };
     let (key, range_end) = permission_range(&args, &words[2..])?;
+    if !has_range_flag {
+        check_range_is_intended(&key, &range_end)?;
+    }
     let perm = Some(Permission { perm_type: perm_type.into(), key, range_end });
 
     let text = format!("Role {name} updated");

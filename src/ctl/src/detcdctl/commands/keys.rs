@@ -396,7 +396,7 @@ fn check_range_is_intended(key: &[u8], end: &[u8], has_range_flag: bool) -> Resu
 }
 
 /// Whether two keys start with the same character, apart from leading slashes.
-fn share_prefix(one: &[u8], other: &[u8]) -> bool {
+pub(super) fn share_prefix(one: &[u8], other: &[u8]) -> bool {
     let shared_bytes = one.iter().zip(other).take_while(|(one, other)| one == other).count();
     // Most letters of a non-Latin alphabet have the same first byte.
     let shared_bytes =

@@ -154,6 +154,7 @@ fn is_comment(line: &[u8]) -> bool {
 /// After a heading such as `success:`, headings separate the sections instead.
 fn read(input: &mut Lines<impl BufRead>, prompts: bool) -> Result<TxnRequest> {
     let mut txn = TxnRequest::default();
+    let mut has_comment = false;
     for section in Section::ALL {
         if prompts {
             println!("{}", section.prompt());
@@ -174,8 +175,16 @@ fn read(input: &mut Lines<impl BufRead>, prompts: bool) -> Result<TxnRequest> {
             if line.is_empty() {
                 break;
             }
+            has_comment |= is_comment(line);
             section.add_line(line, &mut txn)?;
         }
+    }
+
+    // An empty line that only sets a comment apart still ends a section.
+    if has_comment && txn.compare.is_empty() && !txn.failure.is_empty() {
+        let text = "the failure operations can never run, because there is no comparison. Each \
+                    empty line ends a section, also after a comment";
+        return Err(bad_input(text).explained());
     }
     Ok(txn)
 }
