@@ -143,6 +143,10 @@ fn transport_failures(
         }
 
         let (is_inactive, valid_us) = match fact.event {
+            // The observer itself closed the connection, at shutdown or after the peer's removal.
+            LogEvent::PeerInactive { ref error, .. } if error.contains("context canceled") => {
+                continue;
+            }
             LogEvent::PeerInactive { peer, .. } if peer == id => (logs_recovery, CONFIRMATION_US),
             LogEvent::ProbeFailed { peer, .. } if peer == id => (false, PROBE_US),
             ref event if is_from(event, id) => {

@@ -39,6 +39,8 @@ pub(super) enum LogEvent {
     },
     /// The member closes its connection to a peer, at shutdown or after the peer's removal.
     Disconnecting,
+    /// The member stops, because it was removed from the cluster.
+    Removed,
     Fatal {
         error: String,
     },

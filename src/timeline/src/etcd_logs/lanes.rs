@@ -26,6 +26,7 @@ pub(super) fn events(
     lanes.first_leader();
     for member in 0..members.len() {
         lanes.own_log(member);
+        lanes.removal(member);
     }
     lanes.reported_leaders();
     lanes.events.sort_by_key(|event| event.at);
@@ -132,6 +133,15 @@ impl Lanes<'_> {
                 _ => continue,
             };
             self.push(*at, member, EventKind::Reported(event));
+        }
+    }
+
+    /// Other stops are shown with their fault, but a removal is none.
+    fn removal(&mut self, member: usize) {
+        let stops = self.members[member].processes.iter().flat_map(|process| &process.stop);
+        for stop in stops.filter(|stop| stop.event == LogEvent::Removed) {
+            self.push(stop.at, member, EventKind::Note("was removed from the cluster".to_string()));
+            self.push(stop.at, member, EventKind::Unobserved);
         }
     }
 

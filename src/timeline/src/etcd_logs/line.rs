@@ -189,6 +189,7 @@ fn server_event(message: &str, caller: &str, fields: &Value) -> Option<LogEvent>
         }
         "closing etcd server" => LogEvent::Closing { name: text("name") },
         "stopping remote peer" | "closed etcd server" => LogEvent::Disconnecting,
+        "server error" if text("error").contains("permanently removed") => LogEvent::Removed,
         "peer became active" => LogEvent::PeerActive(peer("peer-id")?),
         "peer became inactive (message send to peer failed)" => {
             LogEvent::PeerInactive { peer: peer("peer-id")?, error: text("error") }

@@ -68,6 +68,7 @@ impl Process {
             _ if self.stop.is_some() => {}
             LogEvent::Closing { .. } => self.is_closing = true,
             LogEvent::Disconnecting if self.is_closing => self.stop = Some(fact),
+            LogEvent::Removed => self.stop = Some(fact),
             _ => self.facts.push(fact),
         }
     }

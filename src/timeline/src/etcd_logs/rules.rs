@@ -64,7 +64,7 @@ struct Rules<'a> {
 }
 
 impl<'a> Rules<'a> {
-    /// A member is down from its shutdown or crash until Raft runs again.
+    /// A member is down from its shutdown or crash until Raft runs again, unless it was removed.
     fn down(&self, member: usize) -> Vec<Finding> {
         let processes = &self.members[member].processes;
         let closed = self.seen_by_peers(member, |_, one| one.closed.without(&one.rejected));
@@ -81,6 +81,7 @@ impl<'a> Rules<'a> {
             position += attempts + 1;
 
             let (from, mut evidence) = match (&process.stop, later.first()) {
+                (Some(stop), _) if stop.event == LogEvent::Removed => continue,
                 (Some(stop), _) if process.fatal.is_some() => (stop.at, String::new()),
                 (Some(stop), _) => (stop.at, "it logged a shutdown".to_string()),
                 (None, Some(next)) => {

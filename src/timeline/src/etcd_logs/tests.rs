@@ -5,6 +5,8 @@ mod corpus;
 #[cfg(test)]
 mod examples;
 #[cfg(test)]
+mod excerpts;
+#[cfg(test)]
 mod properties;
 #[cfg(test)]
 mod wrappers;

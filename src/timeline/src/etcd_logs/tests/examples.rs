@@ -17,7 +17,7 @@ fn report(name: &str, members: &[usize], seconds: std::ops::Range<u64>) -> Strin
     clusters.iter().map(|logs| render_text(&logs.timeline)).collect()
 }
 
-fn assert_has(text: &str, parts: &[&str]) {
+pub(super) fn assert_has(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.replace("\n  ", " ").contains(part), "{part:?} is not in:\n{text}");
     }
@@ -30,7 +30,7 @@ fn read(path: &Path) -> Result<String, InputError> {
 }
 
 /// The report on a new directory with these files.
-fn read_files(test: &str, files: &[(String, Vec<u8>)]) -> Result<String, InputError> {
+pub(super) fn read_files(test: &str, files: &[(String, Vec<u8>)]) -> Result<String, InputError> {
     let dir = std::env::temp_dir().join(format!("detcd-{test}-{}", std::process::id()));
     for (name, contents) in files {
         fs::create_dir_all(dir.join(name).parent().unwrap()).unwrap();

@@ -1,0 +1,47 @@
+//! Checks the report on short synthetic logs, for situations that the corpus lacks.
+
+use super::examples::{assert_has, read_files};
+use crate::periods::SECOND;
+
+const START_US: u64 = 1_800_000_000 * SECOND;
+const SERVER: &str = "etcdserver/server.go:1";
+
+/// An info line. `fields` are further JSON members, each with a leading comma.
+fn line(second: u64, caller: &str, message: &str, fields: &str) -> String {
+    let ts = detcd_env::utc(START_US + second * SECOND);
+    format!(r#"{{"level":"info","ts":"{ts}","caller":"{caller}","msg":"{message}"{fields}}}"#)
+}
+
+fn raft(second: u64, message: &str) -> String {
+    line(second, "v3@v3.7.0/raft.go:1", message, r#","logger":"raft""#)
+}
+
+/// The line with which a member learns that `a1` leads.
+fn elected(second: u64, id: &str) -> String {
+    raft(second, &format!("raft.node: {id} elected leader a1 at term 2"))
+}
+
+fn routine(second: u64) -> String {
+    line(second, "mvcc/index.go:1", "compact tree index", "")
+}
+
+/// The report on files with these names and lines.
+fn report(test: &str, logs: &[(&str, &[String])]) -> String {
+    let files = logs.iter().map(|(name, lines)| (name.to_string(), lines.join("\n").into_bytes()));
+    read_files(test, &Vec::from_iter(files)).unwrap()
+}
+
+#[test]
+fn removal_of_a_member_is_no_fault() {
+    let canceled = r#","peer-id":"b2","error":"failed to read b2 (context canceled)""#;
+    let inactive = line(10, SERVER, "peer became inactive (message send to peer failed)", canceled);
+    let remaining = [elected(0, "a1"), inactive, routine(30)];
+    let error = r#","error":"the member has been permanently removed from the cluster""#;
+    let removed = [elected(0, "b2"), line(10, SERVER, "server error", error)];
+
+    let text = report("removal", &[("a.log", &remaining)]);
+    assert!(!text.contains("fault from"), "{text}");
+    let text = report("removal", &[("a.log", &remaining), ("b.log", &removed)]);
+    assert!(!text.contains("fault from"), "{text}");
+    assert_has(&text, &["was removed from the cluster"]);
+}
