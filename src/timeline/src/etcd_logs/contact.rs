@@ -1,7 +1,7 @@
 //! Determines when one member, the observer, had no contact with a peer.
 
 use super::fact::{Fact, LogEvent, MemberId};
-use super::member::{Member, Process};
+use super::member::{CAMPAIGN_US, Member, Process};
 use crate::periods::{Period, Periods, SECOND};
 use crate::recording::WallMicros;
 
@@ -199,6 +199,7 @@ fn unanswered_campaigns<'a>(
         }
         campaigns.extend(request.map(|one| (one, process.logged.end + 1)));
     }
+    campaigns.retain(|(request, end)| *end <= request.at + CAMPAIGN_US);
 
     let from_observer = observer.id.map(LogEvent::VoteMessage);
     let received = peer.facts().filter(|fact| Some(&fact.event) == from_observer.as_ref());

@@ -14,6 +14,9 @@ use std::path::Path;
 const MEMBERS_MAX: usize = 64;
 /// Raft and the transport log nothing this long after the process has stopped.
 const STOP_US: u64 = 2 * SECOND;
+/// A voter without a leader logs a campaign within two election timeouts, which etcd limits to 50 s
+/// each. A longer silence shows nothing, since a part of the log may be missing.
+pub(super) const CAMPAIGN_US: u64 = 100 * SECOND;
 
 /// A member that wrote a log or is mentioned in one.
 #[derive(Debug, Default)]
@@ -111,16 +114,17 @@ impl Member {
         let mut periods: Vec<Period> = Vec::new();
         // Without info lines, the end of such a period is not logged.
         for process in self.processes.iter().filter(|_| self.has_info) {
-            let mut since = None;
+            let mut shown_at = None;
             for fact in &process.facts {
                 if matches!(fact.event, LogEvent::Leader { new: Some(_), .. }) {
-                    periods.extend(since.take().map(|since| since..fact.at));
+                    periods.extend(shown_at.take().map(|at| at..fact.at));
                 } else if shows_no_leader(&fact.event) {
-                    since.get_or_insert(fact.at);
+                    periods.extend(shown_at.replace(fact.at).map(|at| at..fact.at));
                 }
             }
-            periods.extend(since.map(|since| since..process.logged.end));
+            periods.extend(shown_at.map(|at| at..process.logged.end));
         }
+        periods.retain(|period| period.end <= period.start + CAMPAIGN_US);
         Periods::of(periods)
     }
 

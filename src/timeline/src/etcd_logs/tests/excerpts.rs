@@ -45,3 +45,24 @@ fn removal_of_a_member_is_no_fault() {
     assert!(!text.contains("fault from"), "{text}");
     assert_has(&text, &["was removed from the cluster"]);
 }
+
+#[test]
+fn outage_does_not_extend_across_a_gap_in_the_logs() {
+    const DAY: u64 = 24 * 3_600;
+
+    let mut old = vec![elected(0, "b2")];
+    for second in 10..=20 {
+        old.push(raft(second, "b2 became pre-candidate at term 2"));
+        old.push(raft(second, "b2 [logterm: 2, index: 9] sent MsgPreVote request to a1 at term 2"));
+    }
+    let peer = [elected(0, "a1"), routine(DAY)];
+
+    for new in [routine(DAY), elected(DAY, "b2")] {
+        let logs = [("b.log.2", &old[..]), ("b.log", &[new]), ("a.log", &peer)];
+        for count in [2, 3] {
+            let text = report("gap", &logs[..count]);
+            assert_has(&text, &["lost their leader: b for 10.00 s"]);
+            assert!(!text.contains(" h "), "{text}");
+        }
+    }
+}
