@@ -68,6 +68,11 @@ impl Input {
                         skipped.push(Skipped { path, reason: SkipReason::Lines(lines) });
                     }
                 }
+                Ok(Contents::Partial(found, error)) => {
+                    excerpts.extend(found);
+                    first_log.get_or_insert(path);
+                    unread.push(error);
+                }
                 Ok(Contents::Recording) => recording = recording.or(Some(path)),
                 Ok(other @ (Contents::Detcd | Contents::Other)) => {
                     if matches!(other, Contents::Detcd) {

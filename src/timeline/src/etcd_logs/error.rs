@@ -6,11 +6,11 @@ use std::path::PathBuf;
 /// An error reading etcd logs, with an operator-facing message.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// Reading or decompressing a file failed.
+    /// Reading or decompressing a file failed, or its lines are damaged.
     #[error("{0}: {1}")]
     Io(PathBuf, io::Error),
     /// The file is in the named format, which may hold a log.
-    #[error("{0}: the {1} format is not read; convert the file to plain text or gzip")]
+    #[error("{0}: the {1} format is not read; unpack the file, or convert it to plain text")]
     Opaque(PathBuf, &'static str),
     /// The directory is nested too deeply.
     #[error("{0}: only {1} levels of directories are searched; pass this one separately")]

@@ -8,7 +8,7 @@ use crate::periods::SECOND;
 use crate::recording::{UnreadLines, WallMicros};
 use detcd_env::flight;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
+use std::io::{self, Read};
 use std::mem::discriminant;
 use std::path::Path;
 use std::sync::Arc;
@@ -18,8 +18,10 @@ const EVENTS_MAX: u64 = 1_000_000;
 
 /// What a file contains.
 pub(crate) enum Contents {
-    /// The JSON lines of etcd, and the damaged lines among them.
+    /// The JSON lines of etcd, of which the first and the last may be cut.
     Log(Vec<Excerpt>, Option<UnreadLines>),
+    /// The readable part of a log in which other lines are unreadable too.
+    Partial(Vec<Excerpt>, LogError),
     /// A flight recording of detcd.
     Recording,
     /// A log of detcd.
@@ -55,7 +57,7 @@ pub(crate) fn read(path: &Path, source: impl Read) -> Result<Contents, LogError>
     let mut records = Records::new(path, source, FILE_BYTES_MAX)?;
     let mut splitter = Splitter::new(path);
     let mut unsupported = None;
-    let mut damaged: Option<UnreadLines> = None;
+    let mut damage = Damage::default();
     let mut has_detcd_lines = false;
 
     while let Some(Record { line, label, text }) = records.read()? {
@@ -64,10 +66,11 @@ pub(crate) fn read(path: &Path, source: impl Read) -> Result<Contents, LogError>
         }
         match line::parse(&text) {
             Line::Etcd(entry) => {
+                damage.add(line, true);
                 splitter.add(line, label, entry);
             }
             unread @ (Line::Console | Line::Capnslog | Line::Damaged) => {
-                damaged.get_or_insert(UnreadLines { count: 0, first: line }).count += 1;
+                damage.add(line, false);
                 if matches!(unread, Line::Console) {
                     unsupported = Some(LogError::Console(path.into()));
                 } else if matches!(unread, Line::Capnslog) {
@@ -86,11 +89,38 @@ pub(crate) fn read(path: &Path, source: impl Read) -> Result<Contents, LogError>
 
     let has_facts = splitter.fact_count > 0;
     let excerpts = splitter.finish()?;
-    match unsupported {
-        Some(error) if !has_facts => Err(error),
-        _ if !excerpts.is_empty() => Ok(Contents::Log(excerpts, damaged)),
+    match (unsupported, damage.lines) {
+        (Some(error), _) if !has_facts => Err(error),
+        (_, Some(lines)) if damage.is_inside => {
+            let error =
+                LogError::Io(path.into(), io::Error::new(io::ErrorKind::InvalidData, lines));
+            if excerpts.is_empty() { Err(error) } else { Ok(Contents::Partial(excerpts, error)) }
+        }
+        (_, lines) if !excerpts.is_empty() => Ok(Contents::Log(excerpts, lines)),
         _ if has_detcd_lines => Ok(Contents::Detcd),
         _ => Ok(Contents::Other),
+    }
+}
+
+/// Tracks which of etcd's lines in a file are unreadable.
+#[derive(Default)]
+struct Damage {
+    lines: Option<UnreadLines>,
+    /// Whether one is neither the first nor the last, which copying a live log may cut.
+    is_inside: bool,
+    has_lines: bool,
+    /// Whether the latest line is unreadable, and not the first.
+    is_at_end: bool,
+}
+
+impl Damage {
+    fn add(&mut self, line: usize, is_readable: bool) {
+        if !is_readable {
+            self.lines.get_or_insert(UnreadLines { count: 0, first: line }).count += 1;
+        }
+        self.is_inside |= self.is_at_end;
+        self.is_at_end = self.has_lines && !is_readable;
+        self.has_lines = true;
     }
 }
 

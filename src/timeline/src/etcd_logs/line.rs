@@ -31,7 +31,7 @@ pub(super) enum Line {
     Capnslog,
     /// detcd logs in etcd's format, but with other messages.
     Detcd,
-    /// Starts like a JSON log line, but is cut short or damaged.
+    /// Looks like a JSON line of etcd, but is cut short or damaged.
     Damaged,
     /// Anything else, such as a message from systemd or etcdctl, or a Go stack trace.
     Other,
@@ -64,7 +64,9 @@ pub(super) fn parse(text: &str) -> Line {
         return Line::Other;
     }
 
-    let Ok(fields) = serde_json::from_str::<Value>(json) else { return Line::Damaged };
+    let Ok(fields) = serde_json::from_str::<Value>(json) else {
+        return if may_be_from_etcd(json) { Line::Damaged } else { Line::Other };
+    };
     let (Some(message), Some(caller)) = (fields["msg"].as_str(), fields["caller"].as_str()) else {
         return Line::Other;
     };
@@ -76,6 +78,14 @@ pub(super) fn parse(text: &str) -> Line {
         return Line::Other;
     }
     server_line(message, caller, &fields)
+}
+
+/// Whether invalid JSON has etcd's timestamp field, and no source location of another program.
+fn may_be_from_etcd(json: &str) -> bool {
+    let location = json.split_once("\"caller\":\"").and_then(|(_, rest)| rest.split_once(':'));
+    let is_known = |(file, _)| is_server(file) || is_in(file, &STORAGE_PACKAGES);
+    json.contains("\"ts\"")
+        && (location.is_none_or(is_known) || json.contains("\"logger\":\"raft\""))
 }
 
 fn server_line(message: &str, caller: &str, fields: &Value) -> Line {

@@ -13,14 +13,19 @@ pub(super) const FILE_BYTES_MAX: u64 = 4 << 30;
 const LINE_BYTES_MAX: u64 = 1 << 20;
 
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
-/// Formats that may hold a log, but that are not decoded.
-const OPAQUE_FORMATS: [(&[u8], &str); 5] = [
-    (b"\x28\xb5\x2f\xfd", "zstd"),
-    (b"\xfd7zXZ\0", "xz"),
-    (b"BZh", "bzip2"),
-    (b"PK\x03\x04", "zip"),
-    (b"LPKSHHRH", "binary journal"),
+/// The offset and the magic bytes of formats that may hold a log, but that are not decoded.
+const OPAQUE_FORMATS: [(usize, &[u8], &str); 8] = [
+    (0, b"\x28\xb5\x2f\xfd", "zstd"),
+    (0, b"\xfd7zXZ\0", "xz"),
+    (0, b"BZh", "bzip2"),
+    (0, b"PK\x03\x04", "zip"),
+    (0, b"LPKSHHRH", "binary journal"),
+    (0, GZIP_MAGIC, "nested gzip"),
+    (257, b"ustar\0", "tar"),
+    (257, b"ustar  \0", "tar"),
 ];
+/// This many bytes include all magic bytes.
+const HEAD_BYTES: u64 = 512;
 
 /// One line as its program wrote it.
 pub(super) struct Record {
@@ -47,21 +52,19 @@ impl<'a> Records<'a> {
         mut source: impl Read + 'a,
         size_bytes_max: u64,
     ) -> Result<Records<'a>, LogError> {
-        let mut head = Vec::new();
-        let read = source.by_ref().take(8).read_to_end(&mut head);
-        read.map_err(|error| LogError::Io(path.into(), error))?;
-        if let Some((_, format)) = OPAQUE_FORMATS.iter().find(|(magic, _)| head.starts_with(magic))
-        {
-            return Err(LogError::Opaque(path.into(), format));
+        let mut head = read_head(path, &mut source)?;
+        let mut rest: Box<dyn Read + 'a> = Box::new(source);
+        if head.starts_with(GZIP_MAGIC) {
+            rest = Box::new(MultiGzDecoder::new(Cursor::new(head).chain(rest)));
+            head = read_head(path, &mut rest)?;
+        }
+        for (offset, magic, format) in OPAQUE_FORMATS {
+            if head.get(offset..).is_some_and(|bytes| bytes.starts_with(magic)) {
+                return Err(LogError::Opaque(path.into(), format));
+            }
         }
 
-        let is_gzip = head.starts_with(GZIP_MAGIC);
-        let source = Cursor::new(head).chain(source);
-        let decoded: Box<dyn Read + 'a> = if is_gzip {
-            Box::new(text::decode(MultiGzDecoder::new(source)))
-        } else {
-            Box::new(text::decode(source))
-        };
+        let decoded: Box<dyn Read + 'a> = Box::new(text::decode(Cursor::new(head).chain(rest)));
         let reader = BufReader::new(decoded).take(size_bytes_max + 1);
         Ok(Records { path, reader, size_bytes_max, line: 0 })
     }
@@ -100,6 +103,13 @@ impl<'a> Records<'a> {
         }
         Ok(bytes)
     }
+}
+
+fn read_head(path: &Path, source: &mut dyn Read) -> Result<Vec<u8>, LogError> {
+    let mut head = Vec::new();
+    let read = source.take(HEAD_BYTES).read_to_end(&mut head);
+    read.map_err(|error| LogError::Io(path.into(), error))?;
+    Ok(head)
 }
 
 /// The contents of one line of a file.

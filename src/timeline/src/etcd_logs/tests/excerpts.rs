@@ -1,6 +1,7 @@
 //! Checks the report on short synthetic logs, for situations that the corpus lacks.
 
 use super::examples::{assert_has, read_files};
+use super::wrappers::gzip;
 use crate::periods::SECOND;
 
 const START_US: u64 = 1_800_000_000 * SECOND;
@@ -64,5 +65,39 @@ fn outage_does_not_extend_across_a_gap_in_the_logs() {
             assert_has(&text, &["lost their leader: b for 10.00 s"]);
             assert!(!text.contains(" h "), "{text}");
         }
+    }
+}
+
+#[test]
+fn damaged_lines_make_the_verdict_incomplete_except_at_the_ends() {
+    let whole = [elected(0, "a1"), routine(9)];
+    let event = raft(5, "a1 became follower at term 2");
+    let ts = format!("\"{}\"", detcd_env::utc(START_US + 5 * SECOND));
+    for damaged in [&event[..40], &event[..event.len() - 5], &event.replace(&ts, "5.5")] {
+        let inside = [&whole[0], damaged, &whole[1]].map(String::from);
+        let text = report("damaged", &[("a.log", &inside)]);
+        assert_has(&text, &["INCOMPLETE", "1 unreadable line, the first at line 2", "leads term"]);
+
+        let only = [damaged; 3].map(String::from);
+        let text = report("damaged", &[("a.log", &whole), ("a.log.1", &only)]);
+        assert_has(&text, &["INCOMPLETE", "a.log.1: "]);
+
+        let ends = [damaged, &whole[0], &whole[1], damaged].map(String::from);
+        assert_has(&report("damaged", &[("a.log", &ends)]), &["no outage was seen"]);
+    }
+
+    let foreign = line(5, "controller/main.go:1", "reconciled", "").replace('}', "");
+    let mixed = [&whole[0], &foreign, &whole[1]].map(String::from);
+    assert_has(&report("damaged", &[("a.log", &mixed)]), &["no outage was seen"]);
+}
+
+#[test]
+fn archives_are_rejected_even_inside_gzip() {
+    let log = format!("\n{}\n", elected(0, "a1"));
+    let tar = [&[0; 257][..], b"ustar\0", &[0; 249], log.as_bytes()].concat();
+    let cases = [(gzip(&tar), "tar"), (tar, "tar"), (gzip(&gzip(log.as_bytes())), "nested gzip")];
+    for (contents, format) in cases {
+        let error = read_files("archive", &[("logs".to_string(), contents)]).unwrap_err();
+        assert_has(&error.to_string(), &[&format!("the {format} format is not read")]);
     }
 }
