@@ -12,7 +12,8 @@ use time::{Date, Month, UtcOffset};
 const SERVER_PACKAGES: [&str; 7] =
     ["etcdmain", "embed", "etcdserver", "rafthttp", "etcdhttp", "v3rpc", "v3compactor"];
 /// The packages whose fatal errors end the server. `etcdutl` runs them too.
-const STORAGE_PACKAGES: [&str; 6] = ["wal", "backend", "mvcc", "snap", "membership", "schema"];
+const STORAGE_PACKAGES: [&str; 7] =
+    ["raft", "wal", "backend", "mvcc", "snap", "membership", "schema"];
 /// What a healthy server logs from other packages.
 const ROUTINE_MESSAGES: [&str; 3] =
     ["compact tree index", "finished scheduled compaction", "trace["];
@@ -192,6 +193,8 @@ fn server_event(message: &str, caller: &str, fields: &Value) -> Option<LogEvent>
     };
     let peer = |name: &str| id(fields[name].as_str()?);
     let is_fatal = fields["level"] == "fatal" || fields["level"] == "panic";
+    // Since 3.6, Raft is a separate module, whose source locations begin with its version.
+    let is_storage = is_in(caller, &STORAGE_PACKAGES) || fields["logger"] == "raft";
 
     let event = match message {
         "starting an etcd server" => {
@@ -229,7 +232,7 @@ fn server_event(message: &str, caller: &str, fields: &Value) -> Option<LogEvent>
         }
         // This is only a warning, but the process exits.
         "failed to verify flags" => LogEvent::Fatal { error: text("error") },
-        _ if is_fatal && (is_server(caller) || is_in(caller, &STORAGE_PACKAGES)) => {
+        _ if is_fatal && (is_server(caller) || is_storage) => {
             let parts = [text("msg"), text("error")];
             LogEvent::Fatal { error: parts.join(": ").trim_end_matches(": ").to_string() }
         }

@@ -101,3 +101,14 @@ fn archives_are_rejected_even_inside_gzip() {
         assert_has(&error.to_string(), &[&format!("the {format} format is not read")]);
     }
 }
+
+#[test]
+fn raft_panic_is_a_fatal_error() {
+    let named = raft(5, "commit index is out of range");
+    let unnamed = line(5, "raft/log.go:1", "commit index is out of range", "");
+    for panic in [named, unnamed] {
+        let text =
+            report("panic", &[("a.log", &[elected(0, "a1"), panic.replace("info", "panic")])]);
+        assert_has(&text, &["a is down", "it failed with \"commit index is out of range\""]);
+    }
+}
