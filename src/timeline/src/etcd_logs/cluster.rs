@@ -105,7 +105,7 @@ fn attribute_rotated(excerpts: &mut [Excerpt]) {
 }
 
 /// What the files of one pod, or `etcd.log` and `etcd.log.1.gz`, have in common.
-fn series(excerpt: &Excerpt) -> PathBuf {
+pub(super) fn series(excerpt: &Excerpt) -> PathBuf {
     let name = excerpt.path.file_name().unwrap_or_default().to_string_lossy();
     let stem = name.split_once(".log").map_or(&*name, |(stem, _)| stem);
     excerpt.path.with_file_name(excerpt.label.as_deref().unwrap_or(stem))

@@ -1,6 +1,6 @@
 //! Collects the log of each member of one cluster, and divides it into processes.
 
-use super::cluster::mentioned;
+use super::cluster::{mentioned, series};
 use super::error::LogError;
 use super::fact::{Fact, LogEvent, MemberId};
 use super::file::Excerpt;
@@ -9,9 +9,12 @@ use crate::recording::{SkipReason, Skipped, WallMicros};
 use detcd_env::recorder::RoleName;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::slice;
 
 /// Bounds the work on pairs of members.
 const MEMBERS_MAX: usize = 64;
+/// The first lines of a process are logged within this time.
+const STARTUP_US: u64 = SECOND;
 /// Raft and the transport log nothing this long after the process has stopped.
 const STOP_US: u64 = 2 * SECOND;
 /// A voter without a leader logs a campaign within two election timeouts, which etcd limits to 50 s
@@ -210,19 +213,32 @@ fn with_periods(mut processes: Vec<Process>, times: &[WallMicros]) -> Vec<Proces
         next_start = process.logged.start;
     }
     processes.retain(|process| process.logged.start <= process.logged.end);
+
+    // A log that begins during startup has a few lines before the first one that is recognized.
+    if let [first, next, ..] = &processes[..]
+        && first.facts.is_empty()
+        && first.stop.is_none()
+        && next.logged.start <= first.logged.start + STARTUP_US
+    {
+        processes.remove(0);
+    }
     processes
 }
 
-/// The member's `--name`, which is logged only at startup and shutdown, or else the name of its
-/// pod, or of its file or directory in `root`.
-fn name(excerpts: &[Excerpt], root: &Path) -> String {
+/// The member's `--name`, which is logged only at startup and shutdown.
+fn logged_name(excerpts: &[Excerpt]) -> Option<String> {
     let mut facts = excerpts.iter().flat_map(|excerpt| &excerpt.facts);
-    let logged = facts.find_map(|fact| match &fact.event {
+    facts.find_map(|fact| match &fact.event {
         LogEvent::Configured { name, .. } | LogEvent::Closing { name } if !name.is_empty() => {
             Some(name.clone())
         }
         _ => None,
-    });
+    })
+}
+
+/// The member's own name, or else that of its pod, or of its file or directory in `root`.
+fn name(excerpts: &[Excerpt], root: &Path) -> String {
+    let logged = logged_name(excerpts);
     let label = excerpts.iter().find_map(|excerpt| excerpt.label.clone());
 
     let path = excerpts[0].path.strip_prefix(root).unwrap_or(&excerpts[0].path);
@@ -258,14 +274,13 @@ pub(super) fn members(
     }
 
     // A log without an ID could be that of any member that the others mention.
-    for excerpt in anonymous {
-        if peers.is_empty() || !excerpt.facts.is_empty() {
-            members.push(Member::of(None, vec![excerpt], root));
+    for log in join_anonymous(anonymous) {
+        if peers.is_empty() || log.iter().any(|excerpt| !excerpt.facts.is_empty()) {
+            members.push(Member::of(None, log, root));
         } else {
-            on_skipped(Skipped {
-                path: excerpt.path.to_path_buf(),
-                reason: SkipReason::NoMemberId,
-            });
+            for path in BTreeSet::from_iter(log.iter().map(|excerpt| excerpt.path.to_path_buf())) {
+                on_skipped(Skipped { path, reason: SkipReason::NoMemberId });
+            }
         }
     }
     if members.len() > MEMBERS_MAX {
@@ -281,6 +296,28 @@ pub(super) fn members(
     }
     members.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(members)
+}
+
+/// Joins the excerpts of a file and its rotations, unless they overlap or state different names.
+fn join_anonymous(mut excerpts: Vec<Excerpt>) -> Vec<Vec<Excerpt>> {
+    excerpts.sort_by_key(|excerpt| excerpt.times[0]);
+
+    let mut logs: Vec<Vec<Excerpt>> = Vec::new();
+    for excerpt in excerpts {
+        let name = logged_name(slice::from_ref(&excerpt));
+        let earlier = logs.iter_mut().find(|log| {
+            let last = &log[log.len() - 1];
+            last.times.last() <= excerpt.times.first()
+                && series(last) == series(&excerpt)
+                && (name.is_none()
+                    || logged_name(log).is_none_or(|known| name.as_ref() == Some(&known)))
+        });
+        match earlier {
+            Some(log) => log.push(excerpt),
+            None => logs.push(vec![excerpt]),
+        }
+    }
+    logs
 }
 
 fn short_id(id: MemberId) -> String {

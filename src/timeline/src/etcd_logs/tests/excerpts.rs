@@ -112,3 +112,32 @@ fn raft_panic_is_a_fatal_error() {
         assert_has(&text, &["a is down", "it failed with \"commit index is out of range\""]);
     }
 }
+
+#[test]
+fn crash_loop_without_an_id_is_one_member() {
+    let attempt = |second: u64, name: &str| {
+        let start =
+            line(second, SERVER, "starting an etcd server", &format!(r#","name":"{name}""#));
+        [start, line(second + 1, SERVER, "cannot open the WAL", "").replace("info", "fatal")]
+    };
+    let log = Vec::from_iter((0..70).flat_map(|count| attempt(5 * count, "one")));
+    let text = report("loop", &[("a.log.1", &log[..10]), ("a.log", &log[10..])]);
+    assert_has(&text, &["members: 1\n", "one is down"]);
+    assert_eq!(text.matches("fault from").count(), 1, "{text}");
+
+    // Another name, or lines about the same time, show another member.
+    let renamed = [attempt(0, "one"), attempt(5, "two")].concat();
+    let concurrent = [0, 9, 1, 8].map(routine);
+    for log in [&renamed[..], &concurrent] {
+        assert_has(&report("loop", &[("a.log", log)]), &["members: 2\n"]);
+    }
+}
+
+#[test]
+fn log_that_begins_during_startup_shows_no_restart() {
+    let early = line(0, "embed/etcd.go:1", "configuring client listeners", "");
+    let text =
+        report("startup", &[("a.log", &[early, line(1, SERVER, "starting an etcd server", "")])]);
+    assert_has(&text, &["members: 1\n"]);
+    assert!(!text.contains("fault from"), "{text}");
+}
