@@ -266,6 +266,11 @@ pub(super) fn members(
 
     let logged = by_id.into_iter().map(|(id, log)| Member::of(Some(id), log, root));
     let mut members = Vec::from_iter(logged);
+    let (eventful, quiet): (Vec<_>, Vec<_>) = join_anonymous(anonymous)
+        .into_iter()
+        .partition(|log| log.iter().any(|excerpt| !excerpt.facts.is_empty()));
+    members.extend(eventful.into_iter().map(|log| Member::of(None, log, root)));
+
     let peers = mentioned_before(&members, WallMicros::MAX);
     for id in &peers {
         if members.iter().all(|member| member.id != Some(*id)) {
@@ -274,8 +279,8 @@ pub(super) fn members(
     }
 
     // A log without an ID could be that of any member that the others mention.
-    for log in join_anonymous(anonymous) {
-        if peers.is_empty() || log.iter().any(|excerpt| !excerpt.facts.is_empty()) {
+    for log in quiet {
+        if peers.is_empty() {
             members.push(Member::of(None, log, root));
         } else {
             for path in BTreeSet::from_iter(log.iter().map(|excerpt| excerpt.path.to_path_buf())) {

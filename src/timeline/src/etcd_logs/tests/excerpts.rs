@@ -141,3 +141,10 @@ fn log_that_begins_during_startup_shows_no_restart() {
     assert_has(&text, &["members: 1\n"]);
     assert!(!text.contains("fault from"), "{text}");
 }
+
+#[test]
+fn log_without_its_own_id_shows_the_faults_of_peers() {
+    let refused = r#","remote-peer-id":"b2","error":"connection refused""#;
+    let log = [0, 5, 10].map(|at| line(at, SERVER, "prober detected unhealthy status", refused));
+    assert_has(&report("anonymous", &[("a.log", &log)]), &["b2 is unreachable", "10.00 s"]);
+}
