@@ -200,7 +200,9 @@ fn server_event(message: &str, caller: &str, fields: &Value) -> Option<LogEvent>
         "starting an etcd server" => {
             LogEvent::Configured { name: text("name"), timeouts: timeouts(fields) }
         }
-        "closing etcd server" => LogEvent::Closing { name: text("name") },
+        "received signal; shutting down" | "closing etcd server" => {
+            LogEvent::Closing { name: text("name") }
+        }
         "stopping remote peer" | "closed etcd server" => LogEvent::Disconnecting,
         "server error" if text("error").contains("permanently removed") => LogEvent::Removed,
         "peer became active" => LogEvent::PeerActive(peer("peer-id")?),

@@ -17,6 +17,8 @@ const MEMBERS_MAX: usize = 64;
 const STARTUP_US: u64 = SECOND;
 /// Raft and the transport log nothing this long after the process has stopped.
 const STOP_US: u64 = 2 * SECOND;
+/// A shutdown waits at most this long for a leadership transfer and for client requests.
+const SHUTDOWN_US: u64 = 30 * SECOND;
 /// A voter without a leader logs a campaign within two election timeouts, which etcd limits to 50 s
 /// each. A longer silence shows nothing, since a part of the log may be missing.
 pub(super) const CAMPAIGN_US: u64 = 100 * SECOND;
@@ -47,7 +49,8 @@ pub(super) struct Process {
     pub(super) fatal: Option<Fact>,
     /// The facts until `stop`, oldest first.
     pub(super) facts: Vec<Fact>,
-    is_closing: bool,
+    /// The latest line that announced a shutdown.
+    closing: Option<Fact>,
 }
 
 impl Process {
@@ -72,8 +75,8 @@ impl Process {
                 self.fatal.get_or_insert(fact);
             }
             _ if self.stop.is_some() => {}
-            LogEvent::Closing { .. } => self.is_closing = true,
-            LogEvent::Disconnecting if self.is_closing => self.stop = Some(fact),
+            LogEvent::Closing { .. } => self.closing = Some(fact),
+            LogEvent::Disconnecting if self.closing.is_some() => self.stop = Some(fact),
             LogEvent::Removed => self.stop = Some(fact),
             _ => self.facts.push(fact),
         }
@@ -192,7 +195,7 @@ fn processes(facts: Vec<Fact>) -> Vec<Process> {
             let running = processes.last_mut().expect("the first process has no startup");
             running.stop = None;
             running.fatal = None;
-            running.is_closing = false;
+            running.closing = None;
         }
         processes.last_mut().expect("there is always a process").add(fact);
     }
@@ -208,6 +211,10 @@ fn with_periods(mut processes: Vec<Process>, times: &[WallMicros]) -> Vec<Proces
         let last = before_next.last().max(last_fact).copied().unwrap_or(0);
         if !process.has_start {
             process.logged.start = times.first().copied().unwrap_or(0);
+        }
+        // The end of a shutdown is missing if the process was killed meanwhile, or the log is cut.
+        if let Some(closing) = process.closing.take_if(|closing| last <= closing.at + SHUTDOWN_US) {
+            process.stop.get_or_insert(Fact { at: last.max(closing.at), ..closing });
         }
         process.logged.end = process.stop.as_ref().map_or(last, |stop| stop.at);
         next_start = process.logged.start;

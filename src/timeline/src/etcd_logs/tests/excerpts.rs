@@ -148,3 +148,17 @@ fn log_without_its_own_id_shows_the_faults_of_peers() {
     let log = [0, 5, 10].map(|at| line(at, SERVER, "prober detected unhealthy status", refused));
     assert_has(&report("anonymous", &[("a.log", &log)]), &["b2 is unreachable", "10.00 s"]);
 }
+
+#[test]
+fn shutdown_is_reported_from_its_first_line_alone() {
+    let signal = line(5, "osutil/interrupt_unix.go:1", "received signal; shutting down", "");
+    for first in [signal, line(5, "embed/etcd.go:1", "closing etcd server", "")] {
+        let stopped = [elected(0, "a1"), first.clone(), routine(6)];
+        let from = format!("fault from {}", detcd_env::utc(START_US + 6 * SECOND));
+        assert_has(&report("signal", &[("a.log", &stopped)]), &[&from, "it logged a shutdown"]);
+
+        // A process that logs much later is another one, whose startup is missing.
+        let text = report("signal", &[("a.log", &[elected(0, "a1"), first, routine(900)])]);
+        assert!(!text.contains("fault from"), "{text}");
+    }
+}
