@@ -73,7 +73,7 @@ fn damaged_lines_make_the_verdict_incomplete_except_at_the_ends() {
     let whole = [elected(0, "a1"), routine(9)];
     let event = raft(5, "a1 became follower at term 2");
     let ts = format!("\"{}\"", detcd_env::utc(START_US + 5 * SECOND));
-    for damaged in [&event[..40], &event[..event.len() - 5], &event.replace(&ts, "5.5")] {
+    for damaged in [&event[..40], &event[..event.len() - 1], &event.replace(&ts, "5.5")] {
         let inside = [&whole[0], damaged, &whole[1]].map(String::from);
         let text = report("damaged", &[("a.log", &inside)]);
         assert_has(&text, &["INCOMPLETE", "1 unreadable line, the first at line 2", "leads term"]);
