@@ -49,7 +49,7 @@ pub(crate) enum Snapshot {
         /// Snapshot file.
         file: PathBuf,
     },
-    Restore(Restore),
+    Restore(Box<Restore>),
 }
 
 /// Print the hash of a snapshot's keys, like `etcdctl endpoint hashkv`.
@@ -125,7 +125,7 @@ pub(crate) struct Restore {
 pub(crate) async fn snapshot(args: Snapshot, format: &str) -> Result<()> {
     match args {
         Snapshot::Status { file } => print_status(&file, format).await,
-        Snapshot::Restore(args) => restore_member(args).await,
+        Snapshot::Restore(args) => restore_member(*args).await,
     }
 }
 

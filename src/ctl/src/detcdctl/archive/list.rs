@@ -75,7 +75,7 @@ fn print_gap(earlier: &Generation, later: &Generation) {
         if !restorable.is_empty() {
             println!(
                 "Revisions from {} onward can be restored from the next base snapshot, but not by \
-                 time.",
+                 time, and not those that a revision jump has skipped.",
                 restorable.start
             );
         }
