@@ -114,6 +114,10 @@ fn single_trials() -> Vec<Trial> {
         trial_without_tools("simulator_tutorial", pages::simulator_tutorial),
         trial("upgrade::rolling", operations::upgrade::run),
         trial("upgrade::wiped_majority", operations::upgraded_histories::wiped_majority),
+        trial(
+            "upgrade::late_majority",
+            operations::upgraded_histories::wiped_majority_that_starts_later,
+        ),
         trial("upgrade::reverted_majority", operations::upgraded_histories::reverted_majority),
         trial("upgrade::switching_releases", operations::upgraded_histories::switching_releases),
         trial_without_tools("vm::debian::install", vm::package::from_install_to_purge),

@@ -40,6 +40,30 @@ pub(crate) fn wiped_majority() -> Result<()> {
     Ok(())
 }
 
+/// Without stamps on either side, the leader's snapshot halts a member that started before it.
+pub(crate) fn wiped_majority_that_starts_later() -> Result<()> {
+    let mut cluster = Cluster::start(&settings::tool("DETCD_OLD")?, 3, &FLAGS)?;
+    put_keys(&cluster, 2, "old", OLD_KEYS)?;
+    checkpoint_and_kill(&mut cluster, 2)?;
+    for member in 0..2 {
+        cluster.kill(member)?;
+        cluster.wipe(member)?;
+    }
+    start(&mut cluster, &[0, 1])?;
+    put_keys(&cluster, 0, "new", 3 * OLD_KEYS)?;
+    (0..2).try_for_each(|member| checkpoint_and_kill(&mut cluster, member))?;
+
+    cluster.set_binary(settings::this_build());
+    cluster.spawn(2)?;
+    retry(Wait::up_to(TIMEOUT), || {
+        ensure!(cluster.log(2)?.contains("now serving peer"), "member 2 is starting");
+        Ok(())
+    })?;
+    cluster.set_binary(&settings::tool("DETCD_OLD")?);
+    start(&mut cluster, &[0, 1])?;
+    check_halts(&mut cluster, 3 * OLD_KEYS)
+}
+
 /// After a rolling upgrade, a majority is reverted to its disks from before the upgrade.
 pub(crate) fn reverted_majority() -> Result<()> {
     let mut cluster = Cluster::start(&settings::tool("DETCD_OLD")?, 3, &FLAGS)?;
@@ -114,6 +138,10 @@ fn check_no_fork(cluster: &Cluster, member: usize) -> Result<()> {
 fn check_third_member_halts(cluster: &mut Cluster, new_keys: usize) -> Result<()> {
     put_keys(cluster, 0, "new", new_keys)?;
     cluster.spawn(2)?;
+    check_halts(cluster, new_keys)
+}
+
+fn check_halts(cluster: &mut Cluster, new_keys: usize) -> Result<()> {
     let exit = cluster.wait_exit(2, TIMEOUT)?;
     let log = cluster.log(2)?;
     ensure!(exit.is_some() && log.contains("two histories"), "member 2 did not halt:\n{log}");

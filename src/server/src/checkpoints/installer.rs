@@ -520,6 +520,10 @@ impl Transfer {
         let _stopping = handles.inbox.send(Event::CheckLineage { last, lineage, reply }).await;
         let mut continuity = continuity.await.map_err(|_| FetchError::Unwanted)?;
         if contradicts_unstamped_state(handles, manifest) {
+            // The core can't see this fork, so no message would halt this member.
+            if source.is_offered {
+                let _stopping = handles.inbox.send(Event::ForkedLeader(source.from)).await;
+            }
             continuity = Continuity::Forked;
         }
 

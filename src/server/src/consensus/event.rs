@@ -87,6 +87,8 @@ pub(crate) enum Event {
         lineage: Lineage,
         reply: oneshot::Sender<Continuity>,
     },
+    /// The membership in this leader's snapshot proves that it leads another history.
+    ForkedLeader(NodeId),
     /// A complete snapshot up to this entry was received. The response says whether to install it;
     /// if so, `Install` or `AbortInstall` follows.
     PrepareInstall {

@@ -32,7 +32,7 @@ use detcd_env::{MonotonicTime, recorder};
 use detcd_proto::{Error, Result, raftpb};
 use detcd_raft::{
     Index, Loss, Message, NodeId, Origin, Payload, ProposeRejected, RaftCore, ReadState, Ready,
-    RoleKind, SnapshotOffer, SoftState, Term,
+    RoleKind, SnapshotOffer, SoftState, Term, Violation,
 };
 use detcd_state::apply::request;
 use detcd_state::lease::LeaderOptions;
@@ -232,6 +232,10 @@ impl Node {
             }
             Event::CheckLineage { last, lineage, reply } => {
                 let _gone = reply.send(self.core.continuity(last.index, last.term, &lineage));
+            }
+            Event::ForkedLeader(leader) => {
+                let commit = self.core.commit_index();
+                self.outputs.violations.report(Violation::Diverged { other: Some(leader), commit });
             }
             Event::PrepareInstall { last, lineage, reply } => {
                 let _gone = reply.send(self.core.prepare_install(last.index, last.term, &lineage));
