@@ -182,6 +182,8 @@ impl ServerConfig {
             member_id: recovery.member_id,
             is_sole_founder: !recovery.was_forced
                 && recovery.cluster_id == cluster_id([recovery.member_id]),
+            is_initial_member: configured.get(recovery.member_id).is_some(),
+            is_first_start: recovery.is_first_start,
             limits: self.limits.clone(),
             election_timeout: Duration::from_millis(self.election_ms),
             peer_urls: self.peer_urls(),

@@ -150,15 +150,19 @@ async fn clients_notice_the_writes_that_a_forced_start_loses() {
 }
 
 #[tokio::test]
-async fn forced_start_jumps_unless_the_flag_is_left_over_or_disabled() {
+async fn every_forced_start_of_a_member_that_has_run_jumps_unless_disabled() {
     const FORCE: &str = "--force-new-cluster";
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
     assert_eq!(restart_alone(&mut cluster, &[FORCE]).await, 1, "a bootstrap loses nothing");
     assert_eq!(restart_alone(&mut cluster, &[]).await, 1);
 
+    let first = restart_alone(&mut cluster, &[FORCE]).await;
+    assert!(first > 1_000_000);
+
+    // The directory could be a copy from that run, on which writes have since been lost.
     let jumped_to = restart_alone(&mut cluster, &[FORCE]).await;
-    assert!(jumped_to > 1_000_000);
-    for flags in [&[FORCE][..], &[], &[FORCE, "--revision-jump=false"]] {
+    assert!(jumped_to > first);
+    for flags in [&[][..], &[FORCE, "--revision-jump=false"]] {
         assert_eq!(restart_alone(&mut cluster, flags).await, jumped_to, "{flags:?}");
     }
 }

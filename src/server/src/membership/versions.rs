@@ -4,15 +4,15 @@
 //! version (etcd, `etcdserver/version/monitor.go`).
 //!
 //! In addition to the etcd version, the cluster has a feature version, which determines the detcd
-//! operations and formats that all members can read. A new cluster starts at the feature version
-//! of the members that run at its first election. After an upgrade it is raised automatically,
+//! operations and formats that all members can read. A new cluster starts at its members' feature
+//! version (`FeatureVersions::of_new_cluster`). After an upgrade it is raised automatically,
 //! following a delay during which members can still be rolled back. Every member counts that delay
 //! down, and a restarted member resumes from its peers' count, so neither leader changes nor
 //! rolling restarts prolong it.
 
 use crate::consensus::RaftStatus;
 use crate::context::Context;
-use crate::lifecycle::Lifecycle;
+use crate::lifecycle::{Lifecycle, MemberState};
 use crate::service::{Caller, Proposer, Version};
 use crate::state::State;
 use crate::transport::streams::Peers;
@@ -69,9 +69,13 @@ impl VersionMonitor {
     /// Updates the cluster version and feature version. The leader raises the feature version once
     /// all members have been upgraded for `rollback_time`. Runs until the server stops.
     pub(crate) async fn run(self, rollback_time: Duration) {
+        let is_first_start = self.context.settings.is_initial_member && self.is_first_start();
         let mut has_seen_old_member = false;
         while self.lifecycle.stop_reason().is_none() {
             self.context.clock.sleep(INTERVAL).await;
+            if is_first_start {
+                self.set_initial_feature_version().await;
+            }
 
             match self.upgrade() {
                 Upgrade::Complete if self.peers.rollback_remaining().is_none() => {
@@ -96,6 +100,24 @@ impl VersionMonitor {
                 self.raise_feature_version(self.context.settings.feature_version).await;
             }
             self.update_cluster_version().await;
+        }
+    }
+
+    /// Whether this member has never published its name. Call this only at startup.
+    fn is_first_start(&self) -> bool {
+        let state = self.state.read();
+        state.members.get(self.context.settings.member_id).is_none_or(|me| me.name.is_empty())
+    }
+
+    /// Sets the feature version of a new cluster in which a member had stopped at the first
+    /// election, when `publish` would have set it. Only an initial member that is running for the
+    /// first time may do so, because any other may follow an upgrade that can still be rolled back.
+    async fn set_initial_feature_version(&self) {
+        // A joining member may not have applied the feature version yet.
+        let is_caught_up = self.lifecycle.member_state() == MemberState::Serving;
+        if is_caught_up && !self.state.read().members.has_feature_version() {
+            let supported = self.proposer.feature_versions.supported_by_all().await;
+            self.raise_feature_version(supported).await;
         }
     }
 

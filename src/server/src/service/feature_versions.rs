@@ -50,16 +50,29 @@ impl FeatureVersions {
         Ok(())
     }
 
-    /// The feature version at which a new cluster starts: the highest that all responding members
-    /// support.
+    /// The highest feature version that every member supports, or 0 if any does not respond.
+    pub(crate) async fn supported_by_all(&self) -> u32 {
+        self.lowest_version(|_| false).await
+    }
+
+    /// The feature version at which a new cluster starts, or 0 if it can't be decided yet.
     ///
-    /// An absent member does not lower it. If two of three members bootstrap again on empty disks,
-    /// their cluster must have an origin that the third can tell from its own.
+    /// A member that has never appeared does not lower it. If two of three members bootstrap again
+    /// on empty disks, their cluster must have an origin that the third can tell from its own.
+    /// After a restart, this member can't know whether the other had appeared before an upgrade.
     pub(crate) async fn of_new_cluster(&self) -> u32 {
+        let is_first_start = self.context.settings.is_first_start;
+        self.lowest_version(|peer| is_first_start && !self.peers.has_been_in_contact(peer)).await
+    }
+
+    /// The lowest feature version of all members. One that does not respond counts as 0, unless
+    /// `may_be_absent`.
+    async fn lowest_version(&self, may_be_absent: impl Fn(NodeId) -> bool) -> u32 {
+        let own = self.context.settings.feature_version;
         let others = self.fetch_peer_versions().await.into_iter();
         others
-            .filter_map(|(_, peer_version)| peer_version)
-            .fold(self.context.settings.feature_version, u32::min)
+            .map(|(peer, version)| version.unwrap_or(if may_be_absent(peer) { own } else { 0 }))
+            .fold(own, u32::min)
     }
 
     /// Fetches each peer's feature version, with `None` for peers that do not respond.

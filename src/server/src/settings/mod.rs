@@ -36,6 +36,10 @@ pub struct Settings {
     /// Whether this member bootstrapped its cluster alone, was not restored from a backup, and was
     /// never started with `--force-new-cluster`.
     pub is_sole_founder: bool,
+    /// Whether this member is one of those in `--initial-cluster`, and was not added later.
+    pub is_initial_member: bool,
+    /// Whether no earlier process has run on this data directory.
+    pub is_first_start: bool,
     /// Limits on requests, queues and memory.
     pub limits: Limits,
     /// `--election-timeout`. Most other timeouts are multiples of it.

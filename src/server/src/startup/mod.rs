@@ -6,7 +6,6 @@ pub(crate) mod compatibility;
 mod corrupt_wal;
 pub(crate) mod etcd_import;
 mod etcd_leftovers;
-mod forced_jump;
 pub(crate) mod identity;
 pub(crate) mod import_advice;
 pub(crate) mod initial_state;

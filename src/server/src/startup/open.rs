@@ -39,6 +39,8 @@ pub(super) struct Opened {
     pub(super) votes: VoteFiles,
     /// The cluster's members if this member has just joined it, and otherwise empty.
     pub(super) remotes: Vec<raftpb::Member>,
+    /// Whether no earlier process has written the vote files.
+    pub(super) is_first_start: bool,
 }
 
 /// Opens the state and the WAL, creating the WAL on first startup and repairing it if it is
@@ -49,6 +51,7 @@ pub(super) async fn open_or_repair(
     env: &Env,
 ) -> Result<Opened, StartError> {
     let mut votes = open_votes(data_dir, config).await?;
+    let is_first_start = votes.get().is_none();
     let mut is_first_pass = true;
     let mut repairs = 0;
 
@@ -67,7 +70,7 @@ pub(super) async fn open_or_repair(
                 if found.has_skipped_checkpoint && !found.state.is_lost() {
                     env.recorder.record(&recorder::Event::CheckpointFallback);
                 }
-                return Ok(Opened { found, votes, remotes });
+                return Ok(Opened { found, votes, remotes, is_first_start });
             }
             Err(StartError::Storage(error)) if error.is_corruption() && repairs < REPAIRS_MAX => {
                 // The salvage repeats its own reads, except those of the vote files.

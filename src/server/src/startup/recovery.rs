@@ -1,7 +1,6 @@
 //! Recovers a server from its data directory: checks that the member may start on the files that
 //! `open` has loaded, and applies `--force-new-cluster`.
 
-use super::forced_jump::ForcedJump;
 use super::open::{Found, Opened, open_or_repair};
 use super::peer_probe::{check_forced, check_no_other_cluster, check_restored};
 use super::server_config::ServerConfig;
@@ -15,8 +14,10 @@ use detcd_env::{Env, recorder};
 use detcd_proto::raftpb;
 use detcd_proto::raftpb::ConfChangeKind;
 use detcd_raft::{Entry, EntryKind, HardState, Lineage, Loss, Recovered};
+use detcd_state::apply::operations::REVISION_JUMPS;
 use detcd_state::apply::{
-    Position, StateMachine, compatibility, lineage, members_after, recorded_hash, request,
+    Position, StateMachine, compatibility, forced_jump, lineage, members_after, recorded_hash,
+    request,
 };
 use detcd_state::membership::Members;
 use detcd_storage::checkpoint::{NextNumbers, next_numbers};
@@ -43,6 +44,8 @@ pub(crate) struct Recovery {
     pub(crate) is_corrupt: bool,
     /// Whether this or any earlier startup used `--force-new-cluster`.
     pub(crate) was_forced: bool,
+    /// Whether no earlier process has run on this data directory.
+    pub(crate) is_first_start: bool,
     /// The initial Raft state. It lists no voters if the state is lost, so that this member never
     /// campaigns.
     pub(crate) core: Recovered,
@@ -79,7 +82,8 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     let data_dir = DataDir::open_with_wal(env.disk.clone(), &config.data_dir, wal_dir).await?;
     check_halted(&data_dir, config).await?;
 
-    let Opened { found, mut votes, remotes } = open_or_repair(&data_dir, config, env).await?;
+    let opened = open_or_repair(&data_dir, config, env).await?;
+    let Opened { found, mut votes, remotes, is_first_start } = opened;
     let Found { manifest, files, mut state, mut wal, mut log, has_skipped_checkpoint } = found;
     compatibility::check_entries(&log.entries, config.feature_version)?;
     let WalMetadata { cluster_id, member_id } = log.metadata;
@@ -121,10 +125,8 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     }
 
     let mut vote = corrupt_wal::reconcile(&mut votes, &mut wal, &mut log).await?;
-    let jump = ForcedJump { config, env, data_dir: &data_dir, was_forced };
     if config.force_new_cluster {
-        let batch = new_cluster_batch(&state, &log, member_id, env.seed);
-        let batch = jump.add_to(batch, &log, vote.loss).await;
+        let batch = new_cluster_batch(&state, &log, vote.loss, config, env);
         warn_about_forced_cluster(&state, &log, vote.loss);
         wal.append(std::slice::from_ref(&batch)).await?;
         log.hard_state = batch.hard_state.unwrap_or(log.hard_state);
@@ -137,7 +139,6 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
         clear_halt_marker(&data_dir).await?;
         record_forced_cluster(&data_dir, was_forced).await?;
     }
-    jump.record_flag().await;
 
     let core = Recovered {
         loss: vote.loss,
@@ -158,6 +159,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
         files,
         next,
         remotes,
+        is_first_start,
     })
 }
 
@@ -365,9 +367,16 @@ fn warn_about_forced_cluster(state: &StateMachine, log: &WalState, loss: Loss) {
 /// entries that never reached a quorum, but they are kept because they could equally have been
 /// acknowledged.
 ///
-/// The entries begin a term that is stamped with `random`. In the last leader's term, they would
-/// have the same names as entries that other members may hold.
-fn new_cluster_batch(state: &StateMachine, log: &WalState, own_id: u64, random: u64) -> WalBatch {
+/// The entries begin a stamped term. In the last leader's term, they would have the same names as
+/// entries that other members may hold.
+fn new_cluster_batch(
+    state: &StateMachine,
+    log: &WalState,
+    loss: Loss,
+    config: &ServerConfig,
+    env: &Env,
+) -> WalBatch {
+    let own_id = log.metadata.member_id;
     let members = last_members(state, log);
     let mut changes = Vec::new();
     if members.learners().contains(&own_id) {
@@ -380,7 +389,7 @@ fn new_cluster_batch(state: &StateMachine, log: &WalState, own_id: u64, random: 
     let last = log.entries.last().map_or(state.applied().index, |entry| entry.index);
     let last_term = log.entries.last().map_or(state.applied().term, |entry| entry.term);
     let term = last_term.max(log.hard_state.term) + 1;
-    let data = lineage::stamp_entry(random);
+    let data = lineage::stamp_entry(env.seed);
     let mut entries = vec![Entry { term, index: last + 1, kind: EntryKind::Normal, data }];
     for (index, (kind, id)) in (last + 2..).zip(changes) {
         let member = raftpb::Member { id, ..Default::default() };
@@ -388,6 +397,16 @@ fn new_cluster_batch(state: &StateMachine, log: &WalState, own_id: u64, random: 
             raftpb::ConfChange { id: 0, nonce: 0, kind: kind.into(), member: Some(member) };
         let data = request::encode_conf_change(&change);
         entries.push(Entry { term, index, kind: EntryKind::ConfChange, data });
+    }
+
+    // Only a sole member that has never run can have lost nothing. A leftover flag jumps too,
+    // because it looks the same as a deliberate start on an old copy of the disk.
+    let may_lose_writes =
+        entries.len() > 1 || loss != Loss::None || log.hard_state.term > FIRST_TERM;
+    if may_lose_writes && config.flags.revision_jump && config.feature_version >= REVISION_JUMPS {
+        let data = forced_jump(env.clock.wall(), env.clock.nonce());
+        let index = last + 1 + entries.len() as u64;
+        entries.push(Entry { term, index, kind: EntryKind::Normal, data });
     }
 
     let commit = last + entries.len() as u64;

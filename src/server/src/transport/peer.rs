@@ -394,6 +394,10 @@ impl Peer {
         Some(now - activity.connected_since?)
     }
 
+    pub(super) fn has_been_in_contact(&self) -> bool {
+        self.activity().connected_since.is_some()
+    }
+
     /// Whether the peer was recently active and has not refused a connection since.
     pub(super) fn is_in_contact(&self) -> bool {
         self.connected_for().is_some() && !self.activity().is_down

@@ -206,6 +206,11 @@ impl Peers {
         self.get(id)?.connected_for()
     }
 
+    /// Whether this process has ever received anything from a peer.
+    pub(crate) fn has_been_in_contact(&self, id: NodeId) -> bool {
+        self.get(id).is_some_and(|peer| peer.has_been_in_contact())
+    }
+
     /// Whether a peer was recently active and has not refused a connection since.
     pub fn is_in_contact(&self, id: NodeId) -> bool {
         self.get(id).is_some_and(|peer| peer.is_in_contact())
