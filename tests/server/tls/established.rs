@@ -129,14 +129,14 @@ async fn peer_connections_of_a_removed_ca_end_only_after_new_ones_succeed() {
     files.write("ca.crt", files.ca.pem() + &old.pem());
     let certificates = [files.ca.sign(1, "member"), old.sign(2, "member"), old.sign(3, "member")];
     let cluster = start_peers(&files, &certificates);
-    let stranger = Client::new(&files.ca, Some(&old.sign(4, "member")));
-    let mut of_stranger = Established::open(&stranger, &cluster.members[0].peer_url).await;
+    let outsider = Client::new(&files.ca, Some(&old.sign(4, "member")));
+    let mut of_outsider = Established::open(&outsider, &cluster.members[0].peer_url).await;
 
     replace(&files.path("ca.crt"), files.ca.pem().as_bytes());
     for index in 0..3 {
         let is_logged = || cluster.log(index).unwrap().contains("keeping peer connections");
         eventually_async(TIMEOUT, "the member warns", async || {
-            assert!(of_stranger.is_served().await);
+            assert!(of_outsider.is_served().await);
             is_logged()
         })
         .await;
@@ -146,8 +146,8 @@ async fn peer_connections_of_a_removed_ca_end_only_after_new_ones_succeed() {
     for index in [1, 2] {
         files.ca.sign(5 + index, "member").write(&files.dir, &index.to_string());
     }
-    eventually_async(TIMEOUT, "the stranger's connection ends", async || {
-        !of_stranger.is_served().await
+    eventually_async(TIMEOUT, "the outsider's connection ends", async || {
+        !of_outsider.is_served().await
     })
     .await;
 

@@ -91,7 +91,7 @@ impl<'a> Contact<'a> {
         let earliest = period.end.saturating_sub(FAULT_MIN_US).max(period.start + SKEW_MAX_US);
         let next = self.arrivals.get(self.arrivals.partition_point(|fact| fact.at < earliest))?;
 
-        // The period may end with a log or with another link, while this loss of contact goes on.
+        // The period may end with a log or with another link, while this loss of contact lasts.
         let between = period.end + FAULT_MIN_US..next.at;
         let has_lasted = !between.is_empty()
             && (self.failed.overlaps(&between) || self.unanswered.overlaps(&between));
