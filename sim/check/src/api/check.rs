@@ -41,33 +41,11 @@ pub fn check(
     headers::check(history)?;
     let model = replay(history)?;
 
-    let mut checker = Checker {
-        history,
-        conditions,
-        model: &model,
-        claimed: BTreeSet::new(),
-        hashes: BTreeMap::new(),
-    };
-
-    // The call that returned first gets the first log entry that matches it.
-    let mut calls: Vec<&Call> = history.calls.iter().collect();
-    calls.sort_by_key(|call| call.context.window.last);
-    for call in calls {
-        checker
-            .check_call(call)
-            .map_err(|finding| call.violation(finding.guarantee, &finding.reason))?;
+    let mut checker = Checker::new(history, conditions, &model);
+    for call in in_order_of_return(history) {
+        checker.check_outcome(call, coverage)?;
         members::check(history, call)?;
         record_coverage(&model, call, coverage);
-
-        if call.has_definite_outcome() {
-            coverage.mark_exercised(Guarantee::ApiModel);
-        }
-        if matches!(call.response(), Some(Response::HashKV(_))) {
-            coverage.mark_exercised(Guarantee::ReplicasAgree);
-        }
-        if call.has_definite_outcome() && call.context.token.is_some() {
-            coverage.mark_exercised(Guarantee::Authorized);
-        }
     }
     checker.check_applied_at_most_once()?;
     checker.check_alarms(coverage)?;
@@ -84,6 +62,35 @@ pub fn check(
     restores::check(history, &model, coverage)?;
     leases::check(history, &model, conditions, coverage)?;
     locks::check(history, &model, conditions, coverage)
+}
+
+/// Checks only that each recorded response and watch event is correct. Unlike [`check`], this holds
+/// for any client: it requires neither that the history has all requests, nor that anything was
+/// timely. For locks, elections and membership changes, it checks only the permission.
+///
+/// # Errors
+/// Returns the first violation of an API guarantee.
+pub fn check_responses(
+    history: &History,
+    conditions: &Conditions,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    order::check(&history.calls, coverage)?;
+    headers::check(history)?;
+    let model = replay(history)?;
+
+    let mut checker = Checker::new(history, conditions, &model);
+    for call in in_order_of_return(history) {
+        checker.check_outcome(call, coverage)?;
+    }
+    history.streams.iter().try_for_each(|stream| watch::check_responses(&model, stream, coverage))
+}
+
+/// The call that returned first gets the first log entry that matches it.
+fn in_order_of_return(history: &History) -> Vec<&Call> {
+    let mut calls = Vec::from_iter(&history.calls);
+    calls.sort_by_key(|call| call.context.window.last);
+    calls
 }
 
 /// Whether a call failed because of its request or the state of the store, as with "lease not
@@ -255,7 +262,28 @@ fn refreshes_token(call: &Call, token: &str, member: usize) -> bool {
     uses_token(&call.context, token, member)
 }
 
-impl Checker<'_> {
+impl<'h> Checker<'h> {
+    fn new(history: &'h History, conditions: &'h Conditions, model: &'h Model) -> Checker<'h> {
+        Checker { history, conditions, model, claimed: BTreeSet::new(), hashes: BTreeMap::new() }
+    }
+
+    /// Checks one call, and records the guarantees that it has exercised.
+    fn check_outcome(&mut self, call: &Call, coverage: &mut Coverage) -> Result<(), Violation> {
+        self.check_call(call)
+            .map_err(|finding| call.violation(finding.guarantee, &finding.reason))?;
+
+        if call.has_definite_outcome() {
+            coverage.mark_exercised(Guarantee::ApiModel);
+        }
+        if matches!(call.response(), Some(Response::HashKV(_))) {
+            coverage.mark_exercised(Guarantee::ReplicasAgree);
+        }
+        if call.has_definite_outcome() && call.context.token.is_some() {
+            coverage.mark_exercised(Guarantee::Authorized);
+        }
+        Ok(())
+    }
+
     /// Checks the response or the error of one call.
     fn check_call(&mut self, call: &Call) -> Verdict {
         let request = &call.request;

@@ -207,6 +207,25 @@ fn valid_history_is_accepted() {
 }
 
 #[test]
+fn responses_are_checked_in_a_history_that_lacks_requests() {
+    let check_responses = |history: &History| {
+        super::check::check_responses(history, &Conditions::default(), &mut Coverage::default())
+    };
+    let mut partial = history();
+    partial.calls.remove(FIRST_PUT);
+    partial.streams[0].context.window.last = u64::MAX;
+    assert!(check(&partial).is_err());
+    assert_eq!(check_responses(&partial), Ok(()));
+
+    let mut stale = partial.clone();
+    stale.calls[PERMITTED_READ - 1].outcome = found(version(1), 4);
+    assert_eq!(check_responses(&stale).unwrap_err().guarantee, Guarantee::ApiModel);
+
+    partial.streams[0].responses.drain(1..3);
+    assert_eq!(check_responses(&partial).unwrap_err().guarantee, Guarantee::Reliable);
+}
+
+#[test]
 fn a_stale_read_is_rejected_unless_it_is_serializable() {
     let mut history = history();
     let call = &mut history.calls[PERMITTED_READ];

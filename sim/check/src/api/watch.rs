@@ -49,14 +49,21 @@ struct Checker<'a> {
 /// timeout, but may skip the first after an event, and their clocks may be slow.
 const PROGRESS_ELECTIONS: u64 = 4;
 
-/// Checks that each response on a watch stream is correct, and that none is overdue at its end.
-pub(super) fn check(
-    history: &History,
+/// Checks that each response on a watch stream is correct, however late it is.
+pub(super) fn check_responses(
     model: &Model,
-    conditions: &Conditions,
     stream: &Stream,
     coverage: &mut Coverage,
 ) -> Result<(), Violation> {
+    follow(model, stream, coverage).map(drop)
+}
+
+/// Checks each response, and returns the state of the stream after the last one.
+fn follow<'a>(
+    model: &'a Model,
+    stream: &'a Stream,
+    coverage: &mut Coverage,
+) -> Result<Checker<'a>, Violation> {
     let Stream { context, requests, responses, .. } = stream;
     let mut checker = Checker::new(model, stream);
 
@@ -74,6 +81,19 @@ pub(super) fn check(
             coverage.mark_exercised(Guarantee::Reliable);
         }
     }
+    Ok(checker)
+}
+
+/// Checks that each response on a watch stream is correct, and that none is overdue at its end.
+pub(super) fn check(
+    history: &History,
+    model: &Model,
+    conditions: &Conditions,
+    stream: &Stream,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    let Stream { context, requests, responses, .. } = stream;
+    let checker = follow(model, stream, coverage)?;
 
     for [(_, first), (_, second)] in responses.array_windows() {
         let is_replaced = first.canceled && second.created && !second.canceled;

@@ -239,6 +239,14 @@ impl Raft {
         self.applied.get(&index).is_some_and(|recorded| recorded.has_state(revision, state_hash))
     }
 
+    /// Forgets all but the last `count` entries, so that an endless run has bounded memory. Later
+    /// reports about older entries are no longer compared with the first ones.
+    pub fn keep_last(&mut self, count: u64) {
+        let first = self.highest_committed.saturating_sub(count);
+        self.committed.extract_if(..first, |_, _| true).for_each(drop);
+        self.applied.extract_if(..first, |_, _| true).for_each(drop);
+    }
+
     /// How many terms had a leader.
     pub fn elections(&self) -> usize {
         self.leaders.len()

@@ -643,11 +643,11 @@ pub(crate) fn activates_no_alarm(alarm: &AlarmRequest) -> bool {
     alarm.action() == AlarmAction::Activate && alarm.alarm() == AlarmType::None
 }
 
-/// The expected response to HashKV, without the hash. Revision 0 means the newest.
+/// The expected response to HashKV, without the hash. A revision below 1 means the newest.
 fn hash_kv(revisions: Revisions, revision: i64) -> Result<Response, Error> {
     // A compacted revision need not fail: a member keeps the hashes of its last compactions.
     require(revision <= revisions.newest, Error::FutureRevision)?;
-    let hash_revision = if revision == 0 { revisions.newest } else { revision };
+    let hash_revision = if revision <= 0 { revisions.newest } else { revision };
     Ok(Response::HashKV(HashKvResponse { hash_revision, ..Default::default() }))
 }
 
