@@ -280,11 +280,15 @@ impl SharedEventLog {
     /// Records a violation, which ends the run. The first violation is the run's verdict, unless
     /// `override_liveness_violation` replaces it.
     pub fn record_violation(&self, violation: Violation) {
+        if violation.guarantee.holds_for_any_client() || !self.lock().has_application {
+            self.record_verdict(violation);
+        }
+    }
+
+    /// Like `record_violation`, for a checker that the caller knows to apply to this run.
+    pub fn record_verdict(&self, violation: Violation) {
         let at = self.now();
         let mut event_log = self.lock();
-        if event_log.has_application && !violation.guarantee.holds_for_any_client() {
-            return;
-        }
         event_log
             .trace
             .line(at, format_args!("VIOLATION {:?} {}", violation.guarantee, violation.text));

@@ -21,7 +21,8 @@ const OVERRUN_MAX: Duration = Duration::from_secs(600);
 /// Runs `simulation` in a new runtime, with the plan's thresholds.
 pub fn run(plan: &Plan, simulation: impl Future<Output = Outcome>) -> Outcome {
     let thresholds = lower_thresholds(plan.options.thresholds);
-    let limit = Duration::from_millis(plan.duration_ms) + OVERRUN_MAX;
+    let planned = Duration::from_millis(plan.duration_ms);
+    let limit = if plan.is_endless { Duration::MAX } else { planned + OVERRUN_MAX };
     let mut outcome = block_on(plan, limit, simulation);
 
     // List the lowered thresholds after the trace. They are known only once servers have read them.

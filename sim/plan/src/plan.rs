@@ -68,7 +68,10 @@ pub struct Plan {
     /// A scenario's script injects the faults. Plan files cannot set this.
     #[serde(skip)]
     pub is_scripted: bool,
-    /// The number of members that such a script may add.
+    /// The run serves real clients until its user ends it. Plan files cannot set this.
+    #[serde(skip)]
+    pub is_endless: bool,
+    /// The number of members that a script may add.
     #[serde(skip)]
     pub spare_members: usize,
     /// The options of each member, if such a script gives them different flags.
@@ -97,6 +100,7 @@ impl Default for Plan {
             statefulset: false,
             fuzzes_store: false,
             is_scripted: false,
+            is_endless: false,
             spare_members: 0,
             member_options: Vec::new(),
         }

@@ -8,6 +8,7 @@ mod application;
 mod balancer;
 pub(crate) mod real_client;
 mod recording;
+pub mod tap;
 mod watch_stream;
 
 pub use watch_stream::WatchStream;

@@ -25,6 +25,17 @@ pub(super) struct OpenCall {
     pub(super) outcome: Result<Response, Status>,
 }
 
+impl OpenCall {
+    /// Records the outcome, unless it may come from a state that the simulator has corrupted.
+    pub(super) fn finish(mut self, outcome: Result<Response, Status>) {
+        let event_log = self.cluster.event_log().lock();
+        let Context { member, called_at, .. } = event_log.history.calls[self.number].context;
+        let is_tainted = event_log.corruption[member].taints(called_at);
+        drop(event_log);
+        self.outcome = if is_tainted { Err(Status::unknown(TAINTED)) } else { outcome };
+    }
+}
+
 impl Drop for OpenCall {
     fn drop(&mut self) {
         // Nothing is recorded while the run is torn down.

@@ -37,6 +37,14 @@ impl SharedEventLog {
         event_log.trace.detail(self.now(), format_args!("{client} {arrow} m{member} {text}"));
     }
 
+    /// Like `client_detail`, but the line is part of every trace, and of its hash.
+    pub(crate) fn client_line(&self, context: &Context, arrow: &str, text: &str) {
+        let event_log = &mut *self.lock();
+        let client = client_label(&event_log.client_names, context.client);
+        let member = context.member;
+        event_log.trace.line(self.now(), format_args!("{client} {arrow} m{member} {text}"));
+    }
+
     /// Records the outcome and the completed `context` of call `number` in the history and the
     /// trace. A success also advances `acknowledged_revision`, and may trigger a waiting fault.
     ///

@@ -111,7 +111,7 @@ pub(crate) fn message_end(bytes: &[u8]) -> Option<usize> {
 }
 
 /// The length of the first line with its newline; `None` if it is incomplete.
-fn line_end(bytes: &[u8]) -> Option<usize> {
+pub(crate) fn line_end(bytes: &[u8]) -> Option<usize> {
     bytes.iter().position(|byte| *byte == b'\n').map(|at| at + 1)
 }
 
@@ -136,22 +136,31 @@ fn split(body: Body, end: fn(&[u8]) -> Option<usize>) -> impl Stream<Item = Resu
     })
 }
 
+/// Parses a JSON response, or a line of a stream. Returns `None` if it is malformed.
+pub(crate) fn parse_response(
+    kind: &MessageDescriptor,
+    is_stream: bool,
+    json: &[u8],
+) -> Option<Result<DynamicMessage, Status>> {
+    let json: Value = serde_json::from_slice(json).ok()?;
+
+    // A stream wraps each line in `error` or `result`. A unary response has no such wrapper.
+    let error = if json["error"].is_object() { &json["error"] } else { &json };
+    if let (Some(code), Some(text)) = (error["code"].as_i64(), error["message"].as_str()) {
+        return Some(Err(Status::new(Code::from(code as i32), text)));
+    }
+
+    let json = if is_stream { &json["result"] } else { &json };
+    DynamicMessage::deserialize(kind.clone(), json).ok().map(Ok)
+}
+
 /// Turns a JSON response, or a line of a stream, into a gRPC message or an error.
 fn json_to_grpc(
     kind: &MessageDescriptor,
     is_stream: bool,
     json: &[u8],
 ) -> Result<Frame<Bytes>, Status> {
-    let json: Value = serde_json::from_slice(json).expect("the gateway responds in JSON");
-
-    // A stream wraps each line in `error` or `result`. A unary response has no such wrapper.
-    let error = if json["error"].is_object() { &json["error"] } else { &json };
-    if let (Some(code), Some(text)) = (error["code"].as_i64(), error["message"].as_str()) {
-        return Err(Status::new(Code::from(code as i32), text));
-    }
-
-    let json = if is_stream { &json["result"] } else { &json };
-    let message = DynamicMessage::deserialize(kind.clone(), json).expect("JSON of this message");
+    let message = parse_response(kind, is_stream, json).expect("the gateway responds in JSON")?;
     let mut bytes = vec![0]; // Not compressed.
     bytes.put_u32(message.encoded_len() as u32);
     message.encode_raw(&mut bytes);

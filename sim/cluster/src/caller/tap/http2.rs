@@ -1,0 +1,120 @@
+//! Follows the streams of an HTTP/2 connection (RFC 9113).
+
+use super::exchange::{Exchange, Headers};
+use super::source::{Side, Source, Undecodable};
+use detcd_net::http2::Frame;
+use loona_hpack::Decoder;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+// Frame types.
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const CONTINUATION: u8 = 9;
+
+// Frame flags.
+const END_STREAM: u8 = 0x1;
+const END_HEADERS: u8 = 0x4;
+const PADDED: u8 = 0x8;
+const PRIORITY: u8 = 0x20;
+
+const PRIORITY_BYTES: usize = 5;
+
+pub(super) struct Http2 {
+    source: Arc<Source>,
+    blocks: [HeaderBlock; 2],
+    /// The open streams that carry an RPC.
+    exchanges: BTreeMap<u32, Exchange>,
+}
+
+/// The header block that one side is sending.
+struct HeaderBlock {
+    decoder: Decoder<'static>,
+    bytes: Vec<u8>,
+    ends_stream: bool,
+}
+
+impl Http2 {
+    pub(super) fn new(source: Arc<Source>) -> Http2 {
+        let blocks = std::array::from_fn(|_| HeaderBlock {
+            decoder: Decoder::new(),
+            bytes: Vec::new(),
+            ends_stream: false,
+        });
+        Http2 { source, blocks, exchanges: BTreeMap::new() }
+    }
+
+    /// Consumes the complete frames at the start of `bytes`.
+    pub(super) fn decode(&mut self, side: Side, bytes: &mut &[u8]) -> Result<(), Undecodable> {
+        while let Some(frame) = Frame::take(bytes).map_err(|_| Undecodable)? {
+            match frame.kind {
+                DATA => {
+                    if let Some(exchange) = self.exchanges.get_mut(&frame.stream) {
+                        exchange.data(side, content(&frame).ok_or(Undecodable)?);
+                    }
+                    if frame.has(END_STREAM) {
+                        self.end(side, frame.stream);
+                    }
+                }
+                HEADERS | CONTINUATION => self.header_fragment(side, &frame)?,
+                RST_STREAM => drop(self.exchanges.remove(&frame.stream)),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn header_fragment(&mut self, side: Side, frame: &Frame) -> Result<(), Undecodable> {
+        let block = &mut self.blocks[side as usize];
+        if frame.kind == HEADERS {
+            block.bytes = content(frame).ok_or(Undecodable)?.to_vec();
+            block.ends_stream = frame.has(END_STREAM);
+        } else {
+            block.bytes.extend_from_slice(frame.payload);
+        }
+        if !frame.has(END_HEADERS) {
+            return Ok(());
+        }
+
+        let headers = Headers(block.decoder.decode(&block.bytes).map_err(|_| Undecodable)?);
+        let ends_stream = block.ends_stream;
+        if side == Side::Member {
+            if let Some(exchange) = self.exchanges.get_mut(&frame.stream) {
+                exchange.response_headers(&headers);
+            }
+        } else if let Some(path) = headers.get(":path") {
+            let method = headers.get(":method").unwrap_or_default();
+            if let Some(exchange) = Exchange::open(&self.source, method, path, &headers) {
+                self.exchanges.insert(frame.stream, exchange);
+            }
+        }
+
+        if ends_stream {
+            self.end(side, frame.stream);
+        }
+        Ok(())
+    }
+
+    fn end(&mut self, side: Side, stream: u32) {
+        if let Some(exchange) = self.exchanges.get_mut(&stream) {
+            exchange.end(side);
+        }
+        if side == Side::Member {
+            self.exchanges.remove(&stream);
+        }
+    }
+}
+
+/// The payload of a DATA or HEADERS frame, without padding and priority.
+fn content<'a>(frame: &Frame<'a>) -> Option<&'a [u8]> {
+    let mut content = frame.payload;
+    if frame.has(PADDED) {
+        let (padding, rest) = content.split_first()?;
+        content = &rest[..rest.len().checked_sub(usize::from(*padding))?];
+    }
+    if frame.kind == HEADERS && frame.has(PRIORITY) {
+        content = content.get(PRIORITY_BYTES..)?;
+    }
+    Some(content)
+}

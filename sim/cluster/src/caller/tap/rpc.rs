@@ -1,0 +1,172 @@
+//! Adds the messages of one RPC to the history. A watch enters it as a stream, and any other
+//! request as a call.
+
+use super::source::{Source, Undecodable};
+use crate::caller::recording::{OpenCall, complete};
+use crate::event_log::SharedEventLog;
+use detcd_proto::etcdserverpb::{RangeResponse, RangeStreamResponse, WatchRequest, WatchResponse};
+use detcd_proto::mvccpb::{Event, KeyValue};
+use prost::Message;
+use prost_reflect::{DynamicMessage, MethodDescriptor};
+use sim_check::history::calls::{Request, Response};
+use sim_check::history::{Context, Stream, summary};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use tonic::Status;
+
+pub(super) struct TappedRpc {
+    source: Arc<Source>,
+    method: MethodDescriptor,
+    token: Option<String>,
+    /// The requests that have no response yet. Only a keep-alive stream has more than one.
+    pending: VecDeque<OpenCall>,
+    /// For a watch, its position in the history.
+    stream: Option<usize>,
+    /// The events of a watch response whose last fragment has not passed.
+    fragments: Vec<Event>,
+    /// The keys in the earlier chunks of a streamed range.
+    chunks: Vec<KeyValue>,
+}
+
+impl TappedRpc {
+    pub(super) fn new(
+        source: Arc<Source>,
+        method: MethodDescriptor,
+        token: Option<String>,
+    ) -> TappedRpc {
+        let mut rpc = TappedRpc {
+            source,
+            method,
+            token,
+            pending: VecDeque::new(),
+            stream: None,
+            fragments: Vec::new(),
+            chunks: Vec::new(),
+        };
+        if rpc.method.name() == "Watch" {
+            // The history may be checked while the stream is open, and can see any later entry.
+            let mut context = rpc.context();
+            context.window.last = u64::MAX;
+
+            let mut event_log = rpc.source.caller.event_log().lock();
+            rpc.stream = Some(event_log.history.streams.len());
+            event_log.history.streams.push(Stream { context, ..Stream::default() });
+        }
+        rpc
+    }
+
+    pub(super) fn sent(&mut self, message: &DynamicMessage) -> Result<(), Undecodable> {
+        if self.stream.is_some() {
+            if let WatchRequest { request_union: Some(request) } = typed(message)? {
+                let now = self.event_log().now();
+                self.trace("->", &summary::watch_request(&request));
+                self.update_stream(|stream| stream.requests.push((now, request)));
+            }
+            return Ok(());
+        }
+
+        let request = match self.method.name() {
+            "Observe" => Request::Observe(typed(message)?),
+            "RangeStream" => Request::RangeStream(typed(message)?),
+            "Snapshot" => Request::Stream("Snapshot"),
+            name => Request::of(name, message).ok_or(Undecodable)?,
+        };
+        self.pending.push_back(self.source.caller.open_call(self.context(), request));
+        Ok(())
+    }
+
+    pub(super) fn received(&mut self, message: &DynamicMessage) -> Result<(), Undecodable> {
+        let response = match self.method.name() {
+            "Watch" => return self.received_watch_response(typed(message)?),
+            "RangeStream" => {
+                let chunk = typed::<RangeStreamResponse>(message)?.range_response;
+                let mut chunk = chunk.unwrap_or_default();
+                self.chunks.append(&mut chunk.kvs);
+                // Only the last chunk has a header.
+                if chunk.header.is_none() {
+                    return Ok(());
+                }
+                Response::Range(RangeResponse { kvs: std::mem::take(&mut self.chunks), ..chunk })
+            }
+            "Snapshot" => Response::Stream(None),
+            name => Response::of(name, message).ok_or(Undecodable)?,
+        };
+
+        // A snapshot or an observer counts as answered by its first response.
+        if let Some(call) = self.pending.pop_front() {
+            call.finish(Ok(response));
+        }
+        Ok(())
+    }
+
+    /// The error answers the oldest request. Whether later ones took effect is unknown.
+    pub(super) fn fail(&mut self, status: Status) {
+        match self.pending.pop_front() {
+            Some(call) => call.finish(Err(status)),
+            None => self.trace("<-", &format!("{} -> {}", self.method.name(), status.message())),
+        }
+    }
+
+    fn received_watch_response(&mut self, mut response: WatchResponse) -> Result<(), Undecodable> {
+        let mut called_at = 0;
+        self.update_stream(|stream| called_at = stream.context.called_at);
+
+        // Events from a state that the simulator has corrupted can't be compared with the model.
+        if self.event_log().lock().corruption[self.source.member].taints(called_at) {
+            return Err(Undecodable);
+        }
+
+        self.fragments.append(&mut response.events);
+        if !response.fragment {
+            response.events = std::mem::take(&mut self.fragments);
+            let now = self.event_log().now();
+            self.trace("<-", &summary::watch_response(&response));
+            self.update_stream(|stream| stream.responses.push((now, response)));
+        }
+        Ok(())
+    }
+
+    fn event_log(&self) -> &SharedEventLog {
+        self.source.caller.event_log()
+    }
+
+    /// The context of a call that begins now.
+    fn context(&self) -> Context {
+        let context = self.source.caller.context(self.source.member);
+        Context { token: self.token.clone(), logged_in_at: 0, ..context }
+    }
+
+    /// Adds a hashed line, so that a replay also verifies the messages that are not calls.
+    fn trace(&self, arrow: &str, text: &str) {
+        self.event_log().client_line(&self.context(), arrow, text);
+    }
+
+    /// Changes the record of a watch, which then lasts until now.
+    fn update_stream(&self, change: impl FnOnce(&mut Stream)) {
+        let mut event_log = self.event_log().lock();
+        if let Some(stream) = self.stream.and_then(|at| event_log.history.streams.get_mut(at)) {
+            change(stream);
+            stream.context.returned_at = Some(self.event_log().now());
+        }
+    }
+}
+
+impl Drop for TappedRpc {
+    fn drop(&mut self) {
+        // Nothing is recorded while the run is torn down.
+        if madsim::runtime::Handle::try_current().is_err() || std::thread::panicking() {
+            return;
+        }
+
+        let mut context = None;
+        self.update_stream(|stream| context = Some(stream.context.clone()));
+        if let Some(mut context) = context {
+            complete(&self.source.caller.cluster, &mut context);
+            self.update_stream(|stream| stream.context = context);
+        }
+    }
+}
+
+fn typed<T: Message + Default>(message: &DynamicMessage) -> Result<T, Undecodable> {
+    message.transcode_to().map_err(|_| Undecodable)
+}
