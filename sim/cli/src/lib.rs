@@ -16,6 +16,7 @@ mod recorded;
 mod run;
 mod scenario;
 mod score;
+mod served;
 mod shrink;
 mod summary;
 mod sweep;

@@ -21,12 +21,23 @@ pub(crate) use sim_runner as runner;
 /// The ordinary build has no simulated runtime. It only runs the unit tests of this crate.
 #[cfg(not(madsim))]
 pub(crate) mod runner {
+    use sim_bridge::message::Outside;
+    use sim_bridge::setup::Setup;
     use sim_check::diagnosis::Examination;
     use sim_check::outcome::Outcome;
     use sim_plan::Plan;
     use sim_plan::outage::Outage;
 
     pub(crate) fn run(plan: &Plan, _keep_trace: bool) -> Outcome {
+        panic_without_madsim(plan)
+    }
+
+    pub(crate) fn serve(
+        _: &Setup,
+        plan: &Plan,
+        _keep_trace: bool,
+        _: &mut dyn Outside,
+    ) -> (Outcome, Vec<String>) {
         panic_without_madsim(plan)
     }
 

@@ -16,6 +16,7 @@
 #![allow(missing_docs)]
 
 mod clocks;
+pub mod controlled;
 pub mod corruption;
 mod disks;
 mod freeze;

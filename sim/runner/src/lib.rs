@@ -1,5 +1,5 @@
 //! Executes a plan. `phases` is its script: it starts the clients, injects the faults, heals the
-//! cluster and runs the checks in `scripts`. `worlds` and `store` are other kinds of run.
+//! cluster and runs the checks in `scripts`. `served`, `worlds` and `store` are other kinds of run.
 //!
 //! This crate mostly waits, so it is built without optimization. Per-message code belongs in
 //! `sim/cluster`.
@@ -13,10 +13,12 @@ mod lagging;
 mod outage;
 mod phases;
 mod scripts;
+mod served;
 mod store;
 mod worlds;
 
 pub use outage::examine;
+pub use served::serve;
 pub use store::aging::check_aging;
 
 use futures::FutureExt;

@@ -34,6 +34,7 @@ mod real_client;
 mod restarts;
 mod reverts;
 mod revision_jumps;
+mod served;
 mod slow_disks;
 mod space;
 mod support;

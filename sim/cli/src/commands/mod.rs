@@ -1,8 +1,11 @@
 //! The command line of `cargo sim`.
 
+mod cluster_args;
 mod from_recording;
+mod install;
 mod plan_args;
 mod replay;
+mod serve;
 mod source;
 mod suite;
 mod sweep;
@@ -43,6 +46,8 @@ const MAINTAINER_COMMANDS: [&str; 10] = [
 enum Command {
     /// Run many seeds (default: 1,000) and list failures, or run one seed with a full trace
     Run(sweep::RunArgs),
+    /// Serve real clients from a simulated cluster until interrupted
+    Serve(serve::ServeArgs),
     /// Summarize the reports of a sweep's shards, optionally as JUnit XML
     Report(sweep::ReportArgs),
     /// Run a time-limited deep search with large plans and fresh seeds
@@ -115,6 +120,11 @@ enum Command {
     },
     /// Run mutation tests against the server
     Mutants(mutants::Args),
+    /// Install this build as detcd-sim
+    Install {
+        /// Target directory (default: ~/.cargo/bin)
+        dir: Option<PathBuf>,
+    },
     /// List the commands for work on detcd itself
     Maintainer,
     /// Run plans against one mutant (internal)
@@ -159,7 +169,9 @@ fn maintainer_help() -> String {
 fn execute(command: Command) -> Result<()> {
     match command {
         Command::Run(args) => sweep::execute(args)?,
+        Command::Serve(args) => serve::execute(args)?,
         Command::Report(args) => sweep::summarize(&args)?,
+        Command::Install { dir } => install::execute(dir)?,
         Command::Maintainer => print!("{}", maintainer_help()),
         Command::Search { minutes, first, sweep: args } => {
             sweep::deep_search(minutes, first, &args)?
@@ -169,7 +181,7 @@ fn execute(command: Command) -> Result<()> {
         Command::Incidents => print!("{}", incident::list(Path::new(INCIDENTS))?),
         Command::Replay(args) => replay::execute(args)?,
         Command::FromRecording(args) => from_recording::execute(args)?,
-        Command::Trace { source, trace } => replay::print_trace(&source.incident()?, &trace)?,
+        Command::Trace { source, trace } => replay::print_trace(&source, &trace)?,
         Command::Twice(seed) => check_determinism(&seed.plan()?)?,
         Command::Plan(seed) => print!("{}", seed.plan()?.to_toml()),
         Command::Diagnosis { seeds, first } => {

@@ -3,11 +3,13 @@
 use super::source::Source;
 use crate::incident::Incident;
 use crate::run;
+use crate::served::Replay;
 use crate::sweep::verdict;
 use crate::what_if::{self, Change};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use detcd_timeline::PAGE_FILE;
+use sim_check::outcome::Outcome;
 use sim_report::trace_options::TraceOptions;
 use std::path::{Path, PathBuf};
 
@@ -39,9 +41,20 @@ pub(super) fn execute(args: ReplayArgs) -> Result<()> {
         PAGE_FILE.check(Path::new(page), &inputs).with_context(|| page.clone())?;
     }
 
+    if let Some(tape) = source.tape()
+        && seeds.is_none()
+        && changes.is_empty()
+    {
+        let replay = Replay::run(tape)?;
+        show(&replay.incident, &replay.outcome, page.as_deref(), &trace)?;
+        return replay.verify();
+    }
+
     let incident = source.incident_with(&mut changes)?;
     if seeds.is_none() && changes.is_empty() {
-        return replay(&incident, page.as_deref(), &trace);
+        let outcome = run::run(&incident.plan, true);
+        show(&incident, &outcome, page.as_deref(), &trace)?;
+        return Ok(outcome.check()?);
     }
 
     let wants_page = page.is_some() || trace != TraceOptions::default();
@@ -52,30 +65,43 @@ pub(super) fn execute(args: ReplayArgs) -> Result<()> {
 }
 
 /// Runs a plan with its whole trace kept, and prints the trace and the verdict.
-pub(super) fn print_trace(incident: &Incident, options: &TraceOptions) -> Result<()> {
-    let outcome = run::run(&incident.plan, true);
-    options.print_trace(&outcome);
-    println!("{}", verdict(&outcome));
+pub(super) fn print_trace(source: &Source, options: &TraceOptions) -> Result<()> {
+    let print = |outcome: &Outcome| {
+        options.print_trace(outcome);
+        println!("{}", verdict(outcome));
+    };
+    if let Some(tape) = source.tape() {
+        let replay = Replay::run(tape)?;
+        print(&replay.outcome);
+        return replay.verify();
+    }
+
+    let outcome = run::run(&source.incident()?.plan, true);
+    print(&outcome);
     Ok(outcome.check()?)
 }
 
-/// Runs a plan, prints its description, and writes its timeline to `page`.
-fn replay(incident: &Incident, page: Option<&str>, options: &TraceOptions) -> Result<()> {
-    let outcome = run::run(&incident.plan, true);
+/// Prints the description of a run, and writes its timeline to `page`.
+fn show(
+    incident: &Incident,
+    outcome: &Outcome,
+    page: Option<&str>,
+    options: &TraceOptions,
+) -> Result<()> {
     if !incident.plan.lists_faults() {
-        options.print_trace(&outcome);
+        options.print_trace(outcome);
         println!(
             "\nThis mode generates faults at run time, so the run has a trace but no timeline."
         );
-        println!("{}", verdict(&outcome));
+        println!("{}", verdict(outcome));
     } else {
-        let (description, page) = incident.render(&outcome, page, options)?;
+        let (description, page) = incident.render(outcome, page, options)?;
         print!("{description}");
         // The description already describes a violation.
         if outcome.violation.is_none() {
-            println!("{}", verdict(&outcome));
+            println!("{}", verdict(outcome));
         }
         println!("\ntimeline: {}", page.display());
     }
-    Ok(outcome.check()?)
+    Ok(())
 }

@@ -1,0 +1,192 @@
+//! The simulated side of `serve` and `exec`, with a script in place of the real sockets.
+
+use sim_bridge::message::{ConnectionId, Destination, Event, Input, Output, Outside};
+use sim_bridge::setup::{Kind, Setup};
+use sim_check::outcome::Outcome;
+use sim_machine::heap;
+use sim_report::isolation::isolated;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const IDLE: Kind = Kind::Idle { seed: 0, members: 3 };
+const MEMBER: Destination = Destination::Member { instance: 0, member: 0 };
+const PUT: &str = r#"{"key":"YQ==","value":"Yg=="}"#;
+
+/// Opens a connection for each request when it is due, and ends the run at `end_secs`.
+#[derive(Default)]
+struct Script {
+    requests: Vec<(u64, Destination, Vec<u8>)>,
+    end_secs: u64,
+    opened: usize,
+    responses: BTreeMap<ConnectionId, String>,
+}
+
+impl Outside for Script {
+    fn exchange(&mut self, now: Duration, outputs: Vec<Output>) -> Vec<Input> {
+        for output in outputs {
+            if let Output::Connection(id, Event::Bytes(bytes)) = output {
+                *self.responses.entry(id).or_default() += &String::from_utf8_lossy(&bytes);
+            }
+        }
+
+        let mut inputs = Vec::new();
+        if let Some((at_secs, destination, bytes)) = self.requests.get(self.opened)
+            && now.as_secs() >= *at_secs
+        {
+            let id = self.opened as ConnectionId;
+            self.opened += 1;
+            inputs.push(Input::Opened(id, *destination));
+            // The smallest pieces are the hardest for the tap.
+            inputs
+                .extend(bytes.iter().map(|byte| Input::Connection(id, Event::Bytes(vec![*byte]))));
+        }
+        if now.as_secs() >= self.end_secs {
+            inputs.push(Input::End(None));
+        }
+        inputs
+    }
+}
+
+fn serve(kind: Kind, keep_trace: bool, outside: &mut dyn Outside) -> (Outcome, Vec<String>) {
+    let client_urls = Vec::new();
+    let setup = Setup { build: String::new(), kind, instances: 1, client_urls, backup: None };
+    let plan = setup.plan().unwrap();
+    let served = isolated(0, || sim_runner::serve(&setup, &plan, keep_trace, outside)).unwrap();
+    assert_eq!(served.0.violation, None);
+    served
+}
+
+/// Sends the requests at their times in seconds, and returns what each connection has received.
+fn responses<const N: usize>(
+    kind: Kind,
+    requests: [(u64, Destination, Vec<u8>); N],
+) -> [String; N] {
+    let end_secs = requests[N - 1].0 + 10;
+    let mut script = Script { requests: requests.into(), end_secs, ..Script::default() };
+    serve(kind, false, &mut script);
+    std::array::from_fn(|id| script.responses.remove(&(id as ConnectionId)).unwrap_or_default())
+}
+
+fn post(path: &str, body: &str) -> Vec<u8> {
+    let length = body.len();
+    format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}")
+        .into()
+}
+
+#[test]
+fn json_requests_and_open_watches_enter_the_history() {
+    let chunked = format!(
+        "POST /v3beta/kv/put HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n\
+         {:x}\r\n{PUT}\r\n0\r\n\r\n",
+        PUT.len()
+    );
+    let pipelined = [post("/v3/kv/range", r#"{"key":"YQ=="}"#), post("/v3/kv/put", "{}")].concat();
+    let requests = vec![
+        (3, MEMBER, post("/v3/watch", r#"{"create_request":{"key":"YQ=="}}"#)),
+        (4, MEMBER, chunked.into()),
+        (5, MEMBER, pipelined),
+    ];
+
+    let (outcome, remarks) =
+        serve(IDLE, true, &mut Script { requests, end_secs: 6, ..Script::default() });
+
+    let history = outcome.history.unwrap();
+    let calls = history.calls.iter().map(|call| (call.request.name(), call.error()));
+    let expected =
+        [("Put", None), ("Range", None), ("Put", Some("etcdserver: key is not provided"))];
+    assert_eq!(Vec::from_iter(calls), expected);
+    assert_eq!(history.streams[0].responses[1].1.events.len(), 1);
+    assert!(remarks.is_empty(), "{remarks:?}");
+}
+
+#[test]
+fn paused_member_does_not_answer_pings() {
+    let settings = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    let ping = [&settings[..], b"\0\0\x08\x06\0\0\0\0\0pingpong"].concat();
+    let pause = post("/fault", r#"{"fault":"pause","target":"m0","for_ms":60000}"#);
+
+    let [running, _, paused] = responses(
+        IDLE,
+        [(3, MEMBER, ping.clone()), (4, Destination::Control, pause), (5, MEMBER, ping)],
+    );
+
+    assert!(running.contains("pingpong"), "{running:?}");
+    assert_eq!(paused, "");
+}
+
+#[test]
+fn incident_holds_until_it_is_healed_long_after_its_plan() {
+    let plan = include_str!("../../../sim/incidents/no-leader-partition.toml");
+
+    let [held, _, healed] = responses(
+        Kind::Plan(plan.into()),
+        [
+            (630, MEMBER, post("/v3/kv/put", PUT)),
+            (640, Destination::Control, post("/heal", "")),
+            (655, MEMBER, post("/v3/kv/put", PUT)),
+        ],
+    );
+
+    assert!(held.contains("etcdserver: no leader"), "{held}");
+    assert!(healed.contains("200 OK"), "{healed}");
+}
+
+#[test]
+fn control_port_rejects_browsers_and_impossible_faults() {
+    let heal = |header: &str| format!("POST /heal HTTP/1.1\r\n{header}\r\n\r\n").into();
+    let kill = post("/fault", r#"{"fault":"kill","target":"m9","down_ms":1}"#);
+    let requests = [heal("Origin: null"), heal("Host: rebound.example:2378"), kill];
+
+    let responses = responses(IDLE, requests.map(|request| (3, Destination::Control, request)));
+
+    assert_eq!(responses.map(|response| response[9..12].to_string()), ["403", "403", "400"]);
+}
+
+/// Writes four times a second and compacts once a minute, each time on a new connection.
+#[derive(Default)]
+struct DayOfWrites {
+    requests: u32,
+    /// The heap of the simulation at the start of each hour.
+    heap_bytes: Vec<i64>,
+}
+
+impl Outside for DayOfWrites {
+    fn exchange(&mut self, now: Duration, _: Vec<Output>) -> Vec<Input> {
+        if now.as_secs() / 3600 >= self.heap_bytes.len() as u64 {
+            self.heap_bytes.push(heap::used_bytes());
+        }
+        if self.heap_bytes.len() > 24 {
+            return vec![Input::End(None)];
+        }
+        if now < Duration::from_millis(3_000 + 250 * u64::from(self.requests)) {
+            return Vec::new();
+        }
+
+        self.requests += 1;
+        let id = self.requests;
+        let request = match id % 240 {
+            0 => post("/v3/kv/compaction", &format!(r#"{{"revision":{}}}"#, id / 240 * 239 - 9)),
+            _ => post("/v3/kv/put", PUT),
+        };
+        vec![
+            Input::Connection(id - 1, Event::Reset),
+            Input::Opened(id, MEMBER),
+            Input::Connection(id, Event::Bytes(request)),
+        ]
+    }
+}
+
+#[test]
+#[ignore = "simulates a day"]
+fn served_day_has_flat_memory() {
+    let mut day = DayOfWrites::default();
+
+    let (_, remarks) = serve(IDLE, false, &mut day);
+
+    // The history is full after four hours.
+    let peak = |hours: &[i64]| *hours.iter().max().unwrap();
+    let growth = peak(&day.heap_bytes[16..]) - peak(&day.heap_bytes[..12]);
+    println!("heap at each hour: {:?}", day.heap_bytes);
+    assert!(growth < 8 << 20, "{:?}", day.heap_bytes);
+    assert!(remarks[0].contains("size limit"), "{remarks:?}");
+}
