@@ -1,11 +1,14 @@
 # See docs/operations/helm.md for details.
 
+# For a parent chart that lists this one with `condition: detcd.enabled`.
+# enabled: true
+
 # The number of members, at most 9. 0 stops all members but preserves the cluster.
 replicas: 3
 
 image:
   repository: detcd
-  # Defaults to the chart version.
+  # Defaults to the chart version. Quote it, because YAML reads 1.10 as the number 1.1.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []

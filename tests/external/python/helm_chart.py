@@ -25,6 +25,7 @@ from kubeadm_cluster.addons import start_addons
 IMAGE = f"{REPOSITORY}/detcd"
 TESTS = [
     rollouts.wrong_values,
+    rollouts.subchart,
     secrets.secrets,
     rollouts.rollouts,
     backups.passwords,

@@ -37,9 +37,12 @@
 {{/*
 Rejects a rollout that would lose quorum. Arguments: (list . RUNNING_REPLICAS).
 
-Kubernetes replaces pods from the highest ordinal down, waiting for each new pod to become ready but
-ignoring lower ordinals. If pod 0 of three is down, it still restarts pod 2, leaving only one
-member. If pod 2 is down instead, that pod is replaced first, which is safe.
+Before 1.37, Kubernetes replaces pods from the highest ordinal down, waiting for each new pod to
+become ready but ignoring lower ordinals. If pod 0 of three is down, it still restarts pod 2, leaving
+only one member. If pod 2 is down instead, that pod is replaced first, which is safe.
+
+Later versions replace the unready pods first, unless the MaxUnavailableStatefulSet feature gate is
+off. A chart cannot see that gate, so the check applies to every version.
 */}}
 {{- define "detcd.checkRollout" -}}
 {{- $root := first . }}

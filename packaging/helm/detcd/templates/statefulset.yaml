@@ -1,3 +1,7 @@
+{{- /* Helm renders a disabled chart only if no parent has a condition for it. */}}
+{{- if eq (toString .Values.enabled) "false" }}
+{{- fail "enabled=false takes effect only if a parent chart lists this one with `condition: detcd.enabled`. To stop the members, set replicas=0" }}
+{{- end }}
 {{- $name := include "detcd.name" . }}
 {{- $pod := include "detcd.memberPod" . }}
 {{- $checksum := print .Values.updateStrategy $pod | sha256sum }}

@@ -1,4 +1,4 @@
-"""Tests invalid values and upgrades with unready pods."""
+"""Tests invalid values, use as a subchart, and upgrades with unready pods."""
 
 import re
 import subprocess
@@ -7,6 +7,13 @@ from .testbed import NAME, RELEASE, member
 
 # `helm template` generates no certificates.
 OWN_SECRETS = "--set tls.peerSecret=p,tls.serverSecret=s,tls.clientSecret=c"
+PARENT_CHART = """
+apiVersion: v2
+name: parent
+version: 1.0.0
+dependencies:
+  - {name: detcd, version: ">=0.0.0-0", condition: detcd.enabled}
+"""
 
 
 def wrong_values(bed):
@@ -16,6 +23,8 @@ def wrong_values(bed):
         (RELEASE, "backup.clam=x", "clam"),
         (RELEASE, "replica=5", "replica"),
         (RELEASE, "replicas=10", "replicas"),
+        (RELEASE, "image.tag=2", "tag"),
+        (RELEASE, "enabled=false", "condition: detcd.enabled"),
         (RELEASE, "archive.claim=a,archive.bucket=s3://b", "not both"),
         (RELEASE, "archive.bucket=backups/prod", "bucket"),
         (RELEASE, "archive.restore=latest,replicas=1", "archive.claim or archive.bucket"),
@@ -43,6 +52,28 @@ def wrong_values(bed):
     values = "archive.bucket=s3://b,archive.serviceAccount=uploader"
     manifests = bed.node.run(f"helm template {RELEASE} {bed.chart} {OWN_SECRETS} --set '{values}'")
     assert manifests.count('serviceAccountName: "uploader"') == 1
+
+
+def subchart(bed):
+    """A parent chart can switch this one off, and its values file must quote a numeric tag."""
+    bed.node.run(f"mkdir -p parent/charts && cp {bed.chart} parent/charts")
+    bed.node.run("cat > parent/Chart.yaml", input=PARENT_CHART)
+
+    def render(value):
+        values = f"detcd: {{{value}, tls: {{peerSecret: p, clients: false}}}}"
+        return bed.node.run(f"helm template {RELEASE} parent --values -", input=values)
+
+    assert "kind: StatefulSet" in render("enabled: true")
+    assert "kind:" not in render("enabled: false")
+    assert ':1.10"' in render("image: {tag: '1.10'}")
+
+    # YAML reads this tag as the number 1.1, which would select another release.
+    try:
+        render("image: {tag: 1.10}")
+    except subprocess.CalledProcessError as error:
+        assert "tag" in error.stdout and "string" in error.stdout, error.stdout
+    else:
+        raise AssertionError("helm has accepted a numeric tag")
 
 
 def rollouts(bed):
