@@ -8,6 +8,8 @@ on:
   schedule:
     - cron: "17 2 * * *"
   workflow_dispatch:
+  # The release workflow requires these tests.
+  workflow_call:
 permissions:
   contents: read
 jobs:

@@ -7,6 +7,18 @@ on:
 permissions:
   contents: read
 jobs:
+  # A tag is a push, so this runs the jobs for every change, and not the nightly ones.
+  tests:
+    uses: ./.github/workflows/ci.yaml
+  advisories:
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:1.100-bookworm
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v7
+      - uses: mamba-org/setup-micromamba@v3
+      - run: cargo xtask nightly --no-skips advisories
   # Each runner builds the artifacts for its own architecture.
   build:
     strategy:
@@ -32,7 +44,7 @@ jobs:
           name: ${{ matrix.architecture }}
           path: target/publish
   publish:
-    needs: build
+    needs: [tests, advisories, build]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -57,7 +69,9 @@ jobs:
           mv ../arm64/*arm64* .
           grep arm64 ../arm64/SHA256SUMS >> SHA256SUMS
           sha256sum --check SHA256SUMS
+      # A private repository can store attestations only with GitHub Enterprise Cloud.
       - name: Attest the build provenance
+        continue-on-error: ${{ github.event.repository.private }}
         uses: actions/attest-build-provenance@v4
         with:
           subject-path: target/publish/*
