@@ -1,5 +1,6 @@
 //! `cargo xtask` runs the project's checks, fetches the tools they need, and builds releases.
 
+mod advisories;
 mod application;
 mod cross;
 mod fuzz;

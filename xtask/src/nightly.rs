@@ -5,12 +5,12 @@
 use crate::runner::{Stage, stage};
 use crate::selection::{external, ignored};
 use crate::tools::{self, require, require_binaries, work};
-use crate::{Result, cross, fuzz, kubernetes, last_release, published, release, vm};
+use crate::{Result, advisories, cross, fuzz, kubernetes, last_release, published, release, vm};
 use std::time::{SystemTime, UNIX_EPOCH};
 use xshell::{Shell, cmd};
 
 pub(crate) const NIGHTLY: &[Stage] = &[
-    stage("advisories", 30, advisories),
+    stage("advisories", 30, advisories::run),
     stage("clients", 60, clients),
     stage("operations", 90, operations),
     stage("tutorials", 60, tutorials),
@@ -28,13 +28,6 @@ pub(crate) const NIGHTLY: &[Stage] = &[
 
 /// This test starts a server on a directory restored by detcdutl, which etcd cannot read.
 const DETCD_ONLY_ARCHIVE_TEST: &str = "unverifiable_history_starts_exactly_one_new_generation";
-
-/// Checks dependencies for known vulnerabilities. Requires internet access.
-fn advisories(sh: &Shell) -> Result {
-    tools::conda(sh, "cargo-deny", "cargo-deny");
-    require(cmd!(sh, "cargo-deny fetch db"));
-    Ok(cmd!(sh, "cargo-deny --workspace check advisories").run()?)
-}
 
 /// Runs the suites that contain property tests with a new seed. `cargo test` always uses seed 1.
 fn properties(sh: &Shell) -> Result {
