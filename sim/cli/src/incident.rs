@@ -1,9 +1,7 @@
 //! Incidents are plan files with a description in their leading comment. Sweep failures are saved
 //! in this format.
 
-use crate::shrink::{Shrunk, shrink};
-use crate::threads::WorkQueue;
-use crate::{recorded, run, threads};
+use crate::{recorded, run};
 use anyhow::{Context, Result, bail};
 use detcd_env::escape::printable;
 use detcd_timeline::record::CallOutcome;
@@ -16,6 +14,8 @@ use sim_plan::InvalidPlan;
 use sim_plan::{Plan, spelling};
 use sim_report::files::{self, FileError};
 use sim_report::page::{self, PAGES};
+use sim_report::shrink::{Shrunk, shrink};
+use sim_report::threads::{self, WorkQueue};
 use sim_report::trace_options::TraceOptions;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

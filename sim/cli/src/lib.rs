@@ -17,11 +17,8 @@ mod run;
 mod scenario;
 mod score;
 mod served;
-mod shrink;
-mod summary;
 mod sweep;
 mod test_seeds;
-mod threads;
 mod trace_checks;
 mod what_if;
 

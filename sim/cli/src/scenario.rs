@@ -1,10 +1,10 @@
 //! `cargo sim scenario`. Scenarios are `#[test]` functions in a package of their own, and this runs
 //! that package's tests with the simulator's build settings.
 
-use crate::threads;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use sim_report::scenario::{ARGS_VARIABLE, Args, is_dev_build, source_root};
+use sim_report::threads;
 use std::env;
 use std::ops::Range;
 use std::path::{Path, PathBuf};

@@ -1,11 +1,11 @@
 //! `cargo sim diagnosis`: scores the diagnosis on outages whose causes are known.
 
-use crate::threads::WorkQueue;
-use crate::{run, threads};
+use crate::run;
 use anyhow::{Context, Result, ensure};
 use sim_check::diagnosis::{Assessment, assess};
 use sim_plan::outage::{Outage, TrueCause};
 use sim_report::isolation::isolated;
+use sim_report::threads::{self, WorkQueue};
 use std::collections::BTreeMap;
 use std::ops::Range;
 

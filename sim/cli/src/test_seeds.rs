@@ -1,7 +1,8 @@
 //! Selects the seeds for `cargo test`, with overrides from madsim's environment variables.
 
-use crate::sweep::{Plans, Sweep};
+use crate::sweep::Plans;
 use sim_report::seeds::{InvalidVariable, number, requested};
+use sim_report::sweep::Sweep;
 
 /// The number of seeds that `cargo test` runs, from 0 on.
 const DEFAULT_COUNT: u64 = 2_000;
@@ -12,13 +13,14 @@ const DEFAULT_COUNT: u64 = 2_000;
 pub(crate) fn sweep(
     variable: &dyn Fn(&str) -> Option<String>,
     jobs: usize,
-) -> Result<Sweep, InvalidVariable> {
+) -> Result<Sweep<'static>, InvalidVariable> {
     let (first, count) = requested(variable)?;
     let threads = number(variable, "MADSIM_TEST_JOBS", 0..=4_096)?;
 
     let default_count = if first.is_some() { 1 } else { DEFAULT_COUNT };
     let jobs = if jobs > 0 { jobs } else { threads.unwrap_or(0) as usize };
-    Ok(Sweep::new(first.unwrap_or(0), Some(count.unwrap_or(default_count)), jobs, Plans::default()))
+    let count = count.unwrap_or(default_count);
+    Ok(Sweep::new(first.unwrap_or(0), Some(count), jobs, Plans::default().subject()))
 }
 
 /// Whether the environment selects specific seeds, in which case the fixed tests are skipped.
@@ -37,7 +39,7 @@ mod tests {
     use super::*;
 
     /// The sweep in an environment such as `SEED=7 NUM=3`.
-    fn sweep_with(environment: &str) -> Result<Sweep, InvalidVariable> {
+    fn sweep_with(environment: &str) -> Result<Sweep<'static>, InvalidVariable> {
         let variable = |name: &str| {
             let prefix = format!("{}=", name.strip_prefix("MADSIM_TEST_")?);
             environment.split(' ').find_map(|pair| pair.strip_prefix(&prefix)).map(String::from)
@@ -62,7 +64,7 @@ mod tests {
 
     #[test]
     fn invalid_env_values_are_rejected() {
-        assert_eq!(sweep_with("SEED=abc").unwrap_err().name, "MADSIM_TEST_SEED");
-        assert_eq!(sweep_with("NUM=0").unwrap_err().name, "MADSIM_TEST_NUM");
+        assert_eq!(sweep_with("SEED=abc").err().unwrap().name, "MADSIM_TEST_SEED");
+        assert_eq!(sweep_with("NUM=0").err().unwrap().name, "MADSIM_TEST_NUM");
     }
 }

@@ -7,8 +7,7 @@ mod change;
 pub(crate) use change::{Change, Setting, check_flags, take};
 
 use crate::incident::{self, FAILURES, Incident};
-use crate::threads::WorkQueue;
-use crate::{run, threads};
+use crate::run;
 use anyhow::{Context, Result, bail};
 use change::Value;
 use detcd_env::escape::printable;
@@ -21,6 +20,7 @@ use sim_plan::fault::Fault;
 use sim_plan::options::Mode;
 use sim_plan::replan::Downtime;
 use sim_report::files;
+use sim_report::threads::{self, WorkQueue};
 use std::path::Path;
 
 /// The number of seeds if `--set` comes without `--seeds`.

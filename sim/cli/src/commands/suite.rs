@@ -3,11 +3,13 @@
 use super::sweep::{Seeds, SweepArgs, run_sweep};
 use crate::determinism::{check_determinism, check_trace_hashes};
 use crate::incident::{self, INCIDENTS};
-use crate::sweep::{Plans, Sweep};
-use crate::{run, test_seeds, threads, trace_checks, what_if};
+use crate::sweep::Plans;
+use crate::{run, test_seeds, trace_checks, what_if};
 use anyhow::{Result, bail};
 use sim_fuzzers::raft;
 use sim_report::isolation::isolated;
+use sim_report::sweep::Sweep;
+use sim_report::threads;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -55,11 +57,11 @@ pub(super) fn test(args: &SweepArgs) -> Result<()> {
     let variable = |name: &str| std::env::var(name).ok();
     let sweep = test_seeds::sweep(&variable, args.jobs)?;
     if !test_seeds::are_selected(&variable) {
-        run_fixed_tests(sweep.plans, sweep.jobs)?;
+        run_fixed_tests(Plans::default(), sweep.jobs)?;
     }
 
     println!("sweeping from seed {}", sweep.first);
-    let report = run_sweep(&sweep, args)?;
+    let report = run_sweep(&sweep, Plans::default(), args)?;
     if test_seeds::must_reach_coverage(&sweep) {
         report.check_coverage()?;
     }
@@ -87,7 +89,7 @@ fn run_fixed_tests(plans: Plans, jobs: usize) -> Result<()> {
 
     check_determinism(&Plans::STORE.generate(1))?;
     println!("fuzzing the store with {TEST_STORE_SEEDS} seeds");
-    Sweep::new(0, Some(TEST_STORE_SEEDS), jobs, Plans::STORE).run(&|| false)?.check()?;
+    Sweep::new(0, Some(TEST_STORE_SEEDS), jobs, Plans::STORE.subject()).run(&|| false)?.check()?;
 
     check_aging(0)?;
     Ok(())

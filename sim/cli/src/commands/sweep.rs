@@ -1,17 +1,16 @@
 //! The `run`, `search` and `report` commands.
 
 use super::plan_args::PlanArgs;
-use crate::sweep::{
-    DeferredSignals, JUNIT_FILE, Plans, Report, Shard, Sweep, describe, read_reports,
-};
-use crate::{incident, run, summary};
+use crate::sweep::{Plans, describe};
+use crate::{incident, run};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use detcd_env::escape::printable;
 use sim_machine::random::SimRng;
 use sim_plan::options::Size;
-use sim_report::files;
+use sim_report::sweep::{DeferredSignals, JUNIT_FILE, Report, Shard, Sweep, read_reports};
 use sim_report::trace_options::TraceOptions;
+use sim_report::{files, summary};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -106,15 +105,12 @@ pub(super) fn execute(args: RunArgs) -> Result<()> {
     }
 
     let sweep = Sweep {
-        first: args.seeds.first,
-        seeds: args.seeds.count(),
         time: args.seeds.minutes,
-        jobs: args.sweep.jobs,
-        plans,
         shard: args.shard.unwrap_or(Shard::WHOLE),
         report_file: args.report,
+        ..Sweep::new(args.seeds.first, args.seeds.count(), args.sweep.jobs, plans.subject())
     };
-    run_sweep(&sweep, &args.sweep).map(drop)
+    run_sweep(&sweep, plans, &args.sweep).map(drop)
 }
 
 /// Runs one seed, and prints its plan, its whole trace and the verdict.
@@ -126,9 +122,9 @@ fn run_seed(seed: u64, plans: Plans, options: &TraceOptions) -> Result<()> {
     Ok(outcome.check()?)
 }
 
-/// Runs a sweep and prints its summary. If seeds have failed, it shrinks the lowest one, and
+/// Runs a sweep of `plans` and prints its summary. If seeds have failed, it shrinks the lowest one, and
 /// returns an error.
-pub(super) fn run_sweep(sweep: &Sweep, args: &SweepArgs) -> Result<Report> {
+pub(super) fn run_sweep(sweep: &Sweep<'static>, plans: Plans, args: &SweepArgs) -> Result<Report> {
     let signals = DeferredSignals::new();
     let report = sweep.run(&|| signals.is_pending())?;
     if args.counts {
@@ -141,7 +137,7 @@ pub(super) fn run_sweep(sweep: &Sweep, args: &SweepArgs) -> Result<Report> {
         && !args.no_shrink
     {
         println!("\nshrinking seed {seed} (up to two minutes)");
-        print!("{}", incident::save_failure(&sweep.plans.generate(*seed), violation)?);
+        print!("{}", incident::save_failure(&plans.generate(*seed), violation)?);
     }
     report.check()?;
     Ok(report)
@@ -176,8 +172,8 @@ pub(super) fn deep_search(time: Duration, first: Option<u64>, args: &SweepArgs) 
     println!("searching with large plans for {}, from seed {first}", summary::duration(time));
 
     let plans = Plans { size: Size::Large, ..Plans::default() };
-    let sweep = Sweep { time: Some(time), ..Sweep::new(first, None, args.jobs, plans) };
-    run_sweep(&sweep, args).map(drop)
+    let sweep = Sweep { time: Some(time), ..Sweep::new(first, None, args.jobs, plans.subject()) };
+    run_sweep(&sweep, plans, args).map(drop)
 }
 
 /// Picks one of [`FRESH_SEEDS`] from the time and the process ID. The time is taken in nanoseconds,

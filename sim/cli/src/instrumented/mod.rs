@@ -11,10 +11,10 @@ mod probe;
 mod site;
 mod unreached;
 
-use crate::threads;
 use anyhow::{Result, bail};
 use case::{Case, CaseResult};
 use sim_report::isolation::isolated;
+use sim_report::threads;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::mpsc::channel;

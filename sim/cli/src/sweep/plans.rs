@@ -1,11 +1,14 @@
 //! Decides which kind of plan a seed generates.
 
+use crate::run;
 use anyhow::{Result, bail, ensure};
 use sim_machine::random::SimRng;
 use sim_plan::Plan;
 use sim_plan::nemesis::FaultChoice;
 use sim_plan::options::{Mode, Size};
+use sim_report::sweep::{Origin, Subject};
 use std::str::FromStr;
+use std::sync::Arc;
 
 /// The share of seeds in which a majority loses data, which Raft does not survive.
 const MAJORITY_DATA_LOSS_PER_MILLE: u64 = 50;
@@ -74,6 +77,16 @@ impl Plans {
             );
         }
         Ok(self)
+    }
+
+    /// What a sweep of these plans runs.
+    pub(crate) fn subject(self) -> Subject<'static> {
+        let origin = Origin {
+            build: super::VERSION.into(),
+            filters: self.arguments().trim().into(),
+            repeat: "cargo sim replay --seed {seed}".into(),
+        };
+        Subject { origin, run: Arc::new(move |seed| run::run(&self.generate(seed), false)) }
     }
 
     /// Generates the plan for a seed.

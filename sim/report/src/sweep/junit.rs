@@ -11,7 +11,7 @@ use std::time::Duration;
 const SUITE: &str = "detcd-sim";
 
 /// Lets the XML replace an earlier one, but no other file.
-pub(crate) const JUNIT_FILE: OutputKind = OutputKind {
+pub const JUNIT_FILE: OutputKind = OutputKind {
     name: "a JUnit report",
     recognizes: |_, head| memchr::memmem::find(head, b"<testsuite").is_some(),
 };
@@ -20,7 +20,7 @@ type XmlWriter = Writer<Vec<u8>>;
 
 impl Report {
     /// The JUnit XML document. An incomplete sweep gets an additional test case with an error.
-    pub(crate) fn to_junit(&self) -> String {
+    pub fn to_junit(&self) -> String {
         let mut writer = Writer::new_with_indent(Vec::new(), ' ', 2);
         write_suite(&mut writer, self).expect("writing to a Vec cannot fail");
         String::from_utf8(writer.into_inner()).expect("all parts are strings") + "\n"

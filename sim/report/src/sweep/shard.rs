@@ -7,14 +7,14 @@ use std::str::FromStr;
 /// Part `number` of `count`, counted from 1. It has every `count`-th seed, so a seed stays in its
 /// shard when a sweep is extended, and a sweep that is limited only by time can be split too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Shard {
+pub struct Shard {
     number: u16,
     count: u16,
 }
 
 impl Shard {
     /// All seeds.
-    pub(crate) const WHOLE: Shard = Shard { number: 1, count: 1 };
+    pub const WHOLE: Shard = Shard { number: 1, count: 1 };
 
     pub(super) fn contains(self, seed: u64) -> bool {
         seed % u64::from(self.count) == u64::from(self.number - 1)

@@ -21,18 +21,18 @@ type Setting = Vec<String>;
 
 /// The result of shrinking.
 #[derive(Clone, Debug)]
-pub(crate) struct Shrunk {
+pub struct Shrunk {
     /// The smallest plan that was found to violate the same guarantee.
-    pub(crate) plan: Plan,
-    pub(crate) guarantee: Guarantee,
-    pub(crate) runs: u64,
+    pub plan: Plan,
+    pub guarantee: Guarantee,
+    pub runs: u64,
     /// Whether the time limit left some simplifications untried.
     timed_out: bool,
 }
 
 impl Shrunk {
     /// A line that reports a timeout, or an empty string if shrinking finished.
-    pub(crate) fn warning(&self) -> &'static str {
+    pub fn warning(&self) -> &'static str {
         if self.timed_out {
             "WARNING: shrinking timed out; run `shrink` on the resulting plan to continue\n"
         } else {
@@ -43,7 +43,7 @@ impl Shrunk {
 
 /// Shrinks `plan`, which fails with `violation`. `find_violation` runs a plan and returns its
 /// violation. Faults after the violation are dropped even if that exceeds `limit`.
-pub(crate) fn shrink(
+pub fn shrink(
     plan: &Plan,
     violation: &Violation,
     limit: Duration,
@@ -85,7 +85,7 @@ pub(crate) fn shrink(
 
 /// Drops halves of `items`, then quarters, down to single ones, as long as the rest still `fails`
 /// (delta debugging).
-pub(crate) fn drop_chunks<T: Clone>(mut items: Vec<T>, mut fails: impl FnMut(&[T]) -> bool) {
+pub fn drop_chunks<T: Clone>(mut items: Vec<T>, mut fails: impl FnMut(&[T]) -> bool) {
     let mut chunk = items.len().div_ceil(2);
     while chunk > 0 {
         let mut from = 0;

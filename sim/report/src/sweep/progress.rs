@@ -2,14 +2,19 @@
 
 use super::report::Report;
 use crate::summary::{self, duration};
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::{MultiProgress, ProgressBar, ProgressFinish, ProgressStyle};
 use sim_check::coverage;
+use std::io::{self, Write};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 /// Interval between progress lines.
 const LINE_INTERVAL: Duration = Duration::from_secs(30);
 /// The resolution of the bar.
 const BAR_STEPS: u64 = 1_000;
+
+/// The bars of all sweeps, because the tests of a process run concurrently.
+static BARS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
 
 /// The progress of one process. Seeds that it found in a report file are not counted.
 pub(super) struct Progress {
@@ -20,17 +25,28 @@ pub(super) struct Progress {
     seeds: Option<u64>,
     time: Option<Duration>,
     pub(super) finished_seeds: u64,
+    pub(super) test_name: Option<String>,
 }
 
 impl Progress {
     /// Starts a sweep that ends after this many seeds or after `time`.
     pub(super) fn new(seeds: Option<u64>, time: Option<Duration>) -> Progress {
-        let style = ProgressStyle::with_template("[{wide_bar}] {msg}").expect("it is valid");
-        let bar = ProgressBar::new(BAR_STEPS)
-            .with_style(style.progress_chars("=> "))
-            .with_finish(ProgressFinish::AndClear);
+        let style = ProgressStyle::with_template("[{wide_bar}] {msg}").expect("a valid template");
+        let bar = match seeds {
+            Some(1) => ProgressBar::hidden(),
+            _ => BARS.add(ProgressBar::new(BAR_STEPS)),
+        };
+        let bar = bar.with_style(style.progress_chars("=> ")).with_finish(ProgressFinish::AndClear);
         let began = Instant::now();
-        Progress { bar, began, printed: Duration::ZERO, seeds, time, finished_seeds: 0 }
+        Progress {
+            bar,
+            began,
+            printed: Duration::ZERO,
+            seeds,
+            time,
+            finished_seeds: 0,
+            test_name: None,
+        }
     }
 
     pub(super) fn elapsed(&self) -> Duration {
@@ -47,9 +63,10 @@ impl Progress {
         if !self.bar.is_hidden() {
             self.bar.set_position((self.fraction(elapsed) * BAR_STEPS as f64) as u64);
             self.bar.set_message(self.describe(report, elapsed));
-        } else if elapsed >= self.printed + LINE_INTERVAL {
+        } else if self.seeds != Some(1) && elapsed >= self.printed + LINE_INTERVAL {
             self.printed = elapsed;
-            println!("  {}", self.describe(report, elapsed));
+            // `cargo test` would hold back the output of `println!` until the test has ended.
+            let _best_effort = writeln!(io::stdout(), "  {}", self.describe(report, elapsed));
         }
     }
 
@@ -64,9 +81,12 @@ impl Progress {
     pub(super) fn describe(&self, report: &Report, elapsed: Duration) -> String {
         let of_all = self.seeds.map_or(String::new(), |seeds| format!(" of {seeds}"));
         let failed = report.failures.len();
+        let counts = format!("{}{of_all} seeds, {failed} failed", self.finished_seeds);
         let percent = summary::reached_points(&report.coverage) * 100 / coverage::ALL.len();
-        let mut text =
-            format!("{}{of_all} seeds, {failed} failed, {percent} % coverage", self.finished_seeds);
+        let mut text = match &self.test_name {
+            Some(name) => format!("{name}: {counts}"),
+            None => format!("{counts}, {percent} % coverage"),
+        };
 
         // There is no estimate before the first seed has finished.
         let total = Duration::try_from_secs_f64(elapsed.as_secs_f64() / self.fraction(elapsed));

@@ -9,19 +9,24 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
-/// The version and the commit of this build, as in `0.5.0+1a2b3c4d`. A seed gives the same run only
-/// with the same code.
-pub(crate) const VERSION: &str = env!("DETCD_VERSION");
-
 /// How every serialized record begins. JSON escapes quotes, so no string can contain this.
 pub(super) const RECORD_START: &[u8] = br#"{"origin":"#;
 
 /// Everything besides the seed that determines a run.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Origin {
-    pub(super) build: String,
-    /// The arguments that select the plans, such as `--mode safety --large`.
-    pub(super) filters: String,
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Origin {
+    /// The version and the commit of the program, as in `0.5.0+1a2b3c4d`.
+    pub build: String,
+    /// The arguments that select what runs, such as `--mode safety --large`.
+    pub filters: String,
+    /// The command that repeats a run, up to the filters, with `{seed}` in place of the seed.
+    #[serde(default = "replay_template")]
+    pub repeat: String,
+}
+
+/// The command for the reports of version 1.0, which name none.
+fn replay_template() -> String {
+    "cargo sim replay --seed {seed}".into()
 }
 
 /// The result of one seed. Each record is self-contained, so that reports can be concatenated.
@@ -43,8 +48,9 @@ pub(super) struct Record {
 }
 
 impl Origin {
-    pub(super) fn new(filters: &str) -> Origin {
-        Origin { build: VERSION.into(), filters: filters.trim().into() }
+    /// Whether a seed gives the same run with both origins.
+    pub(super) fn matches(&self, other: &Origin) -> bool {
+        self.build == other.build && self.filters == other.filters
     }
 
     /// Adds the checksum of this program to the build, unless a commit identifies its code.
@@ -59,8 +65,9 @@ impl Origin {
     }
 
     /// The command that replays a seed.
-    pub(super) fn replay_command(&self, seed: u64) -> String {
-        format!("cargo sim replay --seed {seed} {}", self.filters).trim_end().to_string()
+    pub fn replay_command(&self, seed: u64) -> String {
+        let command = self.repeat.replacen("{seed}", &seed.to_string(), 1);
+        format!("{command} {}", self.filters).trim_end().to_string()
     }
 }
 

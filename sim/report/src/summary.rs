@@ -13,7 +13,7 @@ const MAIN_FAULTS: [FaultKind; 4] =
     [FaultKind::Partition, FaultKind::Crash, FaultKind::SlowDisk, FaultKind::Clock];
 
 /// What was simulated, which faults were injected, and what was checked, in a few lines.
-pub(crate) fn summary(totals: &Totals, coverage: &Coverage, took: Duration) -> String {
+pub fn summary(totals: &Totals, coverage: &Coverage, took: Duration) -> String {
     let simulated = Duration::from_millis(totals.simulated_ms);
     let speed = simulated.as_secs_f64() / took.as_secs_f64().max(0.001);
     let time = format!("{} in {}, {speed:.0} times real time", duration(simulated), duration(took));
@@ -35,12 +35,12 @@ pub(crate) fn summary(totals: &Totals, coverage: &Coverage, took: Duration) -> S
 }
 
 /// How many coverage points were reached at least once.
-pub(crate) fn reached_points(coverage: &Coverage) -> usize {
+pub fn reached_points(coverage: &Coverage) -> usize {
     coverage::ALL.iter().filter(|(point, _)| coverage.count(point) > 0).count()
 }
 
 /// The counts that the summary leaves out, down to each class of fault and each coverage point.
-pub(crate) fn counts(totals: &Totals, coverage: &Coverage) -> String {
+pub fn counts(totals: &Totals, coverage: &Coverage) -> String {
     let mut text = String::new();
     for (class, count) in &totals.faults_by_class {
         text += &format!("  fault {class:48} {count:6}\n");
@@ -58,7 +58,7 @@ pub(crate) fn counts(totals: &Totals, coverage: &Coverage) -> String {
 }
 
 /// Formats a duration, such as `3 min 20 s`.
-pub(crate) fn duration(time: Duration) -> String {
+pub fn duration(time: Duration) -> String {
     match time.as_secs() {
         seconds @ 0..60 => format!("{seconds} s"),
         seconds @ 60..3_600 => format!("{} min {} s", seconds / 60, seconds % 60),

@@ -1,8 +1,7 @@
-//! Tests of sweeps and their reports. The regular build cannot simulate, so each seed that really
-//! runs here fails with a panic.
+//! Tests of sweeps and their reports. Each seed that really runs here fails.
 
 use super::*;
-use sim_check::outcome::Outcome;
+use sim_plan::Plan;
 use std::fs;
 use tempfile::TempDir;
 
@@ -20,8 +19,8 @@ impl Scratch {
         Scratch { path, _dir: dir }
     }
 
-    fn sweep(&self, seeds: u64) -> Sweep {
-        let sweep = Sweep::new(0, Some(seeds), 1, Plans::default());
+    fn sweep(&self, seeds: u64) -> Sweep<'static> {
+        let sweep = Sweep::new(0, Some(seeds), 1, subject());
         Sweep { report_file: Some(self.path.clone()), ..sweep }
     }
 
@@ -37,14 +36,18 @@ impl Scratch {
 }
 
 fn origin() -> Origin {
-    static ORIGIN: std::sync::LazyLock<Origin> =
-        std::sync::LazyLock::new(|| Origin::new("").with_checksum().unwrap());
-    ORIGIN.clone()
+    let repeat = "cargo sim replay --seed {seed}".into();
+    Origin { build: "1.0.0+1a2b3c4d".into(), filters: String::new(), repeat }
+}
+
+fn subject() -> Subject<'static> {
+    let run = |seed| Outcome::panicked(&Plan { seed, ..Plan::default() }, "planted".into());
+    Subject { origin: origin(), run: Arc::new(run) }
 }
 
 /// A record from a sweep of four seeds.
 fn record(seed: u64, panic: Option<&str>) -> Record {
-    let plan = Plans::default().generate(seed);
+    let plan = Plan { seed, ..Plan::default() };
     let mut outcome = Outcome::panicked(&plan, panic.unwrap_or_default().into());
     outcome.violation.take_if(|_| panic.is_none());
     outcome.coverage.reach("all down");
@@ -97,7 +100,7 @@ fn recorded_failure_still_fails() {
 
     assert_eq!(file.seeds(), [0, 1]);
     assert_eq!(report.check().unwrap_err().to_string(), "1 of 2 seeds failed");
-    let beginning = concat!("FAILED seed 1 of ", env!("CARGO_PKG_VERSION"), "+");
+    let beginning = "FAILED seed 1 of 1.0.0+1a2b3c4d";
     assert!(report.list_failures().starts_with(beginning), "{}", report.list_failures());
 }
 
@@ -214,7 +217,7 @@ fn interrupted_sweep_reports_the_verdict_so_far() {
 
 #[test]
 fn a_seed_that_panics_counts_as_run_and_as_failed() {
-    let sweep = Sweep::new(7, Some(1), 1, Plans::default());
+    let sweep = Sweep::new(7, Some(1), 1, subject());
 
     let text = sweep.summary(&sweep.run(&|| false).unwrap(), false);
 

@@ -31,15 +31,16 @@ impl Flags {
 
 /// Defers SIGINT and SIGTERM until it is dropped. The process then dies of the signal, which tells
 /// a calling script to stop as well.
-pub(crate) struct DeferredSignals(());
+pub struct DeferredSignals(());
 
 impl DeferredSignals {
-    pub(crate) fn new() -> DeferredSignals {
+    #[expect(clippy::new_without_default, reason = "it changes the signal handlers")]
+    pub fn new() -> DeferredSignals {
         FLAGS.is_fatal.store(false, Ordering::SeqCst);
         DeferredSignals(())
     }
 
-    pub(crate) fn is_pending(&self) -> bool {
+    pub fn is_pending(&self) -> bool {
         FLAGS.received.load(Ordering::SeqCst) != 0
     }
 }

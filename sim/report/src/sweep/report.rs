@@ -15,13 +15,13 @@ const VIOLATION_CHARS_MAX: usize = 400;
 
 /// The results of a sweep.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Report {
-    pub(crate) origin: Origin,
-    pub(crate) totals: Totals,
-    pub(crate) coverage: Coverage,
+pub struct Report {
+    pub origin: Origin,
+    pub totals: Totals,
+    pub coverage: Coverage,
     pub(super) seeds: BTreeMap<u64, SeedResult>,
     /// The failed seeds with their violations.
-    pub(crate) failures: BTreeMap<u64, Violation>,
+    pub failures: BTreeMap<u64, Violation>,
     /// The start and end of each range of seeds that a sweep set out to run.
     planned: BTreeSet<(u64, u64)>,
     /// The duration of the sweep. Seeds from a report file count as if they ran on one thread.
@@ -46,7 +46,7 @@ impl Report {
     pub(super) fn add(&mut self, record: Record) -> Result<()> {
         let Record { origin, seed, trace_hash, violation, .. } = record;
         ensure!(
-            origin == self.origin,
+            origin.matches(&self.origin),
             "seed {seed} was run by {origin}, but this sweep is of {}; each build and set of \
              filters needs its own report",
             self.origin
@@ -71,13 +71,18 @@ impl Report {
         Ok(())
     }
 
+    /// The number of seeds that have a result.
+    pub fn seed_count(&self) -> usize {
+        self.seeds.len()
+    }
+
     /// The sum of the times that the seeds took.
     pub(super) fn seeds_took(&self) -> Duration {
         self.seeds.values().map(|result| result.took).sum()
     }
 
     /// Describes the planned seeds without a result, as when a shard was killed or left out.
-    pub(crate) fn missing(&self) -> Option<String> {
+    pub fn missing(&self) -> Option<String> {
         let mut count = 0;
         let mut lowest = None;
         // The ranges may overlap, and are sorted by their start.
@@ -106,12 +111,12 @@ impl Report {
     }
 
     /// Formats all failures, each with a line end.
-    pub(crate) fn list_failures(&self) -> String {
+    pub fn list_failures(&self) -> String {
         self.failures.keys().map(|seed| self.failure(*seed) + "\n").collect()
     }
 
     /// The text that is printed at the end of a sweep. `remarks` follow the verdict on its line.
-    pub(crate) fn summary(&self, remarks: &[String]) -> String {
+    pub fn summary(&self, remarks: &[String]) -> String {
         let runs = self.seeds.len() as u64;
         let mut text = match self.failures.len() {
             0 => format!("\n{} passed", count_seeds(runs)),
@@ -133,7 +138,7 @@ impl Report {
     }
 
     /// Checks that the sweep found no failure.
-    pub(crate) fn check(&self) -> Result<()> {
+    pub fn check(&self) -> Result<()> {
         if !self.failures.is_empty() {
             bail!("{} of {} seeds failed", self.failures.len(), self.seeds.len());
         }
@@ -142,7 +147,7 @@ impl Report {
 
     /// Checks that the default sweep was thorough enough to find bugs: its runs must inject faults
     /// into a working cluster and reach all required coverage points.
-    pub(crate) fn check_coverage(&self) -> Result<()> {
+    pub fn check_coverage(&self) -> Result<()> {
         let Totals { runs, silent_runs, full_runs, .. } = self.totals;
         // At most 5% of the runs may have no successful call after their first fault.
         if silent_runs * 20 > runs {

@@ -39,7 +39,7 @@ impl ReportFile {
 }
 
 /// Combines report files. All of their records must have the same origin.
-pub(crate) fn read_reports(paths: &[PathBuf]) -> Result<Report> {
+pub fn read_reports(paths: &[PathBuf]) -> Result<Report> {
     let mut report: Option<Report> = None;
     for path in paths {
         let name = || path.display().to_string();
