@@ -82,6 +82,7 @@ pub fn build_timeline(record: &Record) -> Timeline {
         calls,
         watchers,
         watches,
+        instances: record.instances.clone(),
         marks,
         violation,
         messages: Vec::new(),

@@ -21,6 +21,7 @@ mod page;
 mod periods;
 pub mod record;
 pub mod recording;
+pub mod service;
 mod text;
 mod timeline;
 

@@ -7,10 +7,11 @@ use std::path::Path;
 const FRAME: &str = include_str!("page.html");
 const STYLE: &str = include_str!("page.css");
 /// The script files, in dependency order.
-const SCRIPT: [&str; 4] = [
+const SCRIPT: [&str; 5] = [
     include_str!("page_data.js"),
     include_str!("page_draw.js"),
     include_str!("page_messages.js"),
+    include_str!("page_service.js"),
     include_str!("page_input.js"),
 ];
 

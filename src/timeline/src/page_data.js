@@ -14,6 +14,8 @@ const STATES = {
   unobserved: "not seen",
 };
 const KINDS = {
+  log: "log", instance: "instances", lease: "leases", request: "requests", renewal: "renewals",
+  watch: "watches",
   election: "elections", process: "starts", crash: "crashes", disk: "disk", fault: "faults",
   snapshot: "checkpoints", links: "links", other: "other", note: "notes", message: "messages",
 };
@@ -109,6 +111,39 @@ function describeMessage({ to, sent, received, text }) {
   return `to ${memberName(to)}: ${text} (${delivery})`;
 }
 
+// A page about a user's service shows the members only on request.
+const IS_SERVICE = data.instances.length > 0;
+const SERVICE_KINDS = ["log", "instance", "lease", "request", "watch", "fault", "note"];
+const LEASE_ENDS = { "expired-lease": "expires", "revoked-lease": "is revoked" };
+let showsRaft = !IS_SERVICE;
+
+// Whether a lane of requests or watches, such as "alice (2)", belongs to an instance.
+const belongsTo = (lane, instance) => lane.split(" ")[0] === instance.name;
+
+// What an instance has logged, sent and received, for the list of events.
+function eventsOf(instance) {
+  const event = (at, kind, description) =>
+    ({ at, member: null, who: instance.name, kind, description });
+  const calls = data.calls.filter((call) => belongsTo(data.clients[call.client], instance));
+  const watches = data.watches.filter((watch) => belongsTo(data.watchers[watch.watcher], instance));
+  return [
+    ...instance.log.map(([at, text]) => event(at, "log", text)),
+    ...instance.process.filter((bar) => bar.to > bar.from)
+      .map((bar) => event(bar.from, "instance", bar.description)),
+    ...instance.leases.filter((bar) => LEASE_ENDS[bar.kind])
+      .map((bar) => event(bar.to, "lease", `${bar.description}, ${LEASE_ENDS[bar.kind]}`)),
+    ...calls.map(({ from, to, member, outcome, description }) => {
+      const isRoutine = outcome === "done" && /^#\d+ LeaseKeepAlive/.test(description);
+      const text = `${description} (${memberName(member)}, ${length(to - from)})`;
+      return event(to, isRoutine ? "renewal" : "request", text);
+    }),
+    ...watches.flatMap(({ from, to, member, description }) => [
+      event(from, "watch", `watches ${description} at ${memberName(member)}`),
+      ...to < END ? [event(to, "watch", "a watch ends")] : [],
+    ]),
+  ];
+}
+
 function load(timeline) {
   data = timeline;
   END = Math.max(data.end, 1);
@@ -117,7 +152,7 @@ function load(timeline) {
   faultRows = arrangeFaults();
 
   // All events in order, including the violation.
-  events = data.marks.map((mark) => ({ ...mark }));
+  events = [...data.marks.map((mark) => ({ ...mark })), ...data.instances.flatMap(eventsOf)];
   for (const message of data.messages) {
     const description = describeMessage(message);
     events.push({ at: message.sent, member: message.from, kind: "message", description, message });
@@ -155,6 +190,8 @@ function arrangeFaults() {
 
 const callsOf = data.clients.map((_, client) => data.calls.filter((c) => c.client === client));
 const notes = data.marks.filter((mark) => mark.kind === "note");
+const logOf = data.instances.map(({ log }) =>
+  log.map(([at, description]) => ({ at, description })));
 const watchesOf = data.watchers.map((_, i) => data.watches.filter((w) => w.watcher === i));
 
 // Fills the head of the page: the verdict, the facts and the summary.

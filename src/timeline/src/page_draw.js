@@ -27,6 +27,7 @@ function readColours() {
 }
 
 const hasOutageLane = () => data.outages.length + data.degraded.length > 0;
+const shownMembers = () => showsRaft ? data.members : [];
 
 // Computes the y coordinate of the top of each lane.
 function layout() {
@@ -37,19 +38,32 @@ function layout() {
   lanes.faults = y; y += Math.max(faultRows, data.faults.length ? 1 : 0) * FAULT;
   y += data.faults.length ? 10 : 0;
   lanes.notes = y; y += notes.length ? FAULT + 6 : 0;
-  const placeClients = () => {
-    lanes.clients = data.clients.map(() => { const top = y; y += CALL; return top; });
-    lanes.watchers = data.watchers.map(() => { const top = y; y += CALL; return top; });
+  const row = () => (y += CALL) - CALL;
+  lanes.clients = [];
+  lanes.watchers = [];
+  const placeClients = (isWanted = () => true) => {
+    for (const kind of ["clients", "watchers"]) {
+      data[kind].forEach((name, i) => { if (isWanted(name)) lanes[kind][i] ??= row(); });
+    }
   };
+  lanes.instances = data.instances.map((instance) => {
+    const process = row();
+    const log = instance.log.length ? row() : null;
+    const leases = instance.leases.length ? row() : null;
+    placeClients((name) => belongsTo(name, instance));
+    y += GAP;
+    return { process, log, leases };
+  });
 
   // Below five members, a failed request would be off the screen.
   if (data.violation) {
     placeClients();
     y += GAP;
   }
-  lanes.lifelines = data.messages.length ? data.members.map((_, i) => y + 10 + i * LIFELINE) : [];
-  if (data.messages.length) y = lanes.lifelines.at(-1) + 20;
-  lanes.members = data.members.map(() => {
+  const members = shownMembers();
+  lanes.lifelines = data.messages.length ? members.map((_, i) => y + 10 + i * LIFELINE) : [];
+  if (lanes.lifelines.length) y = lanes.lifelines.at(-1) + 20;
+  lanes.members = members.map(() => {
     const top = y;
     y += ROLE + CURVE + DISK + GAP;
     return top;
@@ -60,7 +74,8 @@ function layout() {
 }
 
 function measure() {
-  longestName = Math.max(...data.members.map((lane) => lane.name.length), 0);
+  const named = [...data.members, ...data.instances];
+  longestName = Math.max(...named.map((lane) => lane.name.length), 0);
   const longestClient = Math.max(...[...data.clients, ...data.watchers].map((it) => it.length), 0);
   NAMES = Math.min(Math.max(92, 8 * longestName + 14, 7 * longestClient + 14), 180);
   lanes = layout();
@@ -236,12 +251,12 @@ function drawFaults(pen) {
   }
 }
 
-// Draws each note of a script as a tick. Its text follows, or precedes it if only that fits.
-function drawNotes(pen) {
+// Draws each note or log line as a tick. Its text follows, or precedes it if only that fits.
+function drawNotes(pen, notes, top) {
   let free = NAMES;
   notes.forEach((note, i) => {
     pen.fillStyle = colours.ink;
-    const tick = box(pen, note.at, note.at, lanes.notes + 1, FAULT - 3, 2);
+    const tick = box(pen, note.at, note.at, top + 1, FAULT - 3, 2);
     if (!tick) return;
 
     const needed = pen.measureText(note.description).width + 12;
@@ -249,7 +264,7 @@ function drawNotes(pen) {
     const before = Math.min(tick.left - free, needed);
     const place = after >= before ? { left: tick.left, w: Math.min(after, needed) }
       : { left: tick.left - before, w: before };
-    label(pen, shortened(note.description), place, lanes.notes + FAULT / 2, colours.ink);
+    label(pen, shortened(note.description), place, top + FAULT / 2, colours.ink);
     free = Math.max(tick.left, place.left + place.w);
   });
 }
@@ -458,7 +473,8 @@ function drawNames(pen) {
   if (hasOutageLane()) name("outages", lanes.outages + OUTAGE / 2, colours.outage, "600 ");
   if (data.faults.length) name("faults", lanes.faults + FAULT / 2, colours.fault, "600 ");
   if (notes.length) name("notes", lanes.notes + FAULT / 2, colours.ink, "600 ");
-  data.members.forEach((lane, member) => {
+  nameInstances(name);
+  shownMembers().forEach((lane, member) => {
     const top = lanes.members[member];
     name(lane.name, top + ROLE / 2, colours.ink, "700 ");
     const [first, row] = SHOWS_DURABLE ? [8, 11] : [11, 15];
@@ -469,10 +485,10 @@ function drawNames(pen) {
   });
   lanes.lifelines.forEach((y, member) => name(`${memberName(member)} Raft`, y, colours.ink));
   data.clients.forEach((client, i) => {
-    name(client, lanes.clients[i] + CALL / 2, colours.soft);
+    name(laneName(client), lanes.clients[i] + CALL / 2, colours.soft);
   });
   data.watchers.forEach((watcher, i) => {
-    name(watcher, lanes.watchers[i] + CALL / 2, colours.soft);
+    name(laneName(watcher), lanes.watchers[i] + CALL / 2, colours.soft);
   });
   pen.font = FONT;
 }
@@ -526,12 +542,13 @@ function draw() {
   drawLeaderships(pen);
   drawOutages(pen);
   drawFaults(pen);
-  drawNotes(pen);
-  data.members.forEach((lane, member) => drawMember(pen, lane, member, patterns));
+  drawNotes(pen, notes, lanes.notes);
+  drawInstances(pen);
+  shownMembers().forEach((lane, member) => drawMember(pen, lane, member, patterns));
   drawClients(pen);
   drawWatchers(pen);
-  drawMarks(pen);
-  drawMessages(pen);
+  if (showsRaft) drawMarks(pen);
+  if (showsRaft) drawMessages(pen);
   drawNames(pen);
   for (const flag of flags) drawLine(pen, flag);
   drawOverview();

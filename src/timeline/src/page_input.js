@@ -2,7 +2,7 @@
 
 const tip = element("tip"), list = element("events"), filter = element("filter");
 const LISTED_MAX = 2500;
-const shownKinds = new Set(Object.keys(KINDS));
+const shownKinds = new Set(IS_SERVICE ? SERVICE_KINDS : Object.keys(KINDS));
 // In the list, Raft messages would bury the events that explain a failure.
 if (data.violation) shownKinds.delete("message");
 let listed = [], pending = false;
@@ -71,8 +71,8 @@ function selectTime(at) {
 function tooltipAt(px, py) {
   const at = timeAt(px);
   const slack = (view.to - view.from) / 300;
-  const lines = messagesAt(px, py);
   const near = (from, to) => from - slack <= at && at <= to + slack;
+  const lines = [...showsRaft ? messagesAt(px, py) : [], ...instancesAt(py, near)];
 
   if (data.violation && Math.abs(data.violation.at - at) < slack) {
     lines.push(`${data.violation.guarantee} broken: ${data.violation.description}`);
@@ -162,28 +162,31 @@ function hover(event) {
 
 // --- the list of events ---
 
+const whoOf = (event) => event.who ?? (event.member === null ? "" : memberName(event.member));
+
 function matches(event) {
   if (event.kind === "violation") return true;
   if (!shownKinds.has(event.kind)) return false;
-  const who = event.member === null ? "" : memberName(event.member);
-  const text = `${who} ${event.description} ${KINDS[event.kind]}`.toLowerCase();
+  const text = `${whoOf(event)} ${event.description} ${KINDS[event.kind]}`.toLowerCase();
   return filter.value.toLowerCase().split(/\s+/).every((word) => text.includes(word));
 }
 
 function fillList() {
   listed = events.filter(matches);
+  // A busy service has many requests, and those before the violation matter most.
+  if (IS_SERVICE) listed = listed.slice(-LISTED_MAX);
   element("count").textContent = `${listed.length} of ${events.length}`;
   const items = listed.slice(0, LISTED_MAX).map((event, i) => {
     const item = document.createElement("li"), button = document.createElement("button");
     const time = document.createElement("time"), who = document.createElement("b");
     const description = document.createElement("span");
     time.textContent = shortMoment(event.at);
-    who.textContent = event.member === null ? "" : memberName(event.member);
+    who.textContent = whoOf(event);
     description.textContent = event.description;
     button.type = "button";
     if (event.kind === "violation") button.className = "violation";
     if (event.kind === "fault") description.style.color = colours.fault;
-    if (["crash", "note"].includes(event.kind)) description.style.fontWeight = 600;
+    if (["crash", "note", "log", "instance", "lease"].includes(event.kind)) description.style.fontWeight = 600;
     button.append(time, who, description);
     button.addEventListener("click", () => choose(i));
     item.append(button);
@@ -266,13 +269,13 @@ function legendGroup(title, entries) {
 
 // Lists the colors in use. Outages, faults and slow syncs have labeled lanes instead.
 function fillLegend() {
-  const used = new Set(data.members.flatMap((lane) => lane.spans).map(colourName));
+  const used = new Set(shownMembers().flatMap((lane) => lane.spans).map(colourName));
   const members = ["leader", "follower", "election", "leaderless", "down"]
     .filter((name) => used.has(name)).map((name) => [name, colours[name]]);
-  if (data.members.some((lane) => lane.pauses.length)) {
+  if (shownMembers().some((lane) => lane.pauses.length)) {
     members.push(["paused", hatched(colours.soft)]);
   }
-  if (data.marks.some((mark) => mark.kind === "snapshot")) {
+  if (showsRaft && data.marks.some((mark) => mark.kind === "snapshot")) {
     members.push([`${CHECKPOINT} checkpoint`, ""]);
   }
 
@@ -315,6 +318,15 @@ const actions = {
     show(outage.from - room / 2, outage.to + room / 2);
     selectTime(outage.from);
   },
+  raft: ({ target }) => {
+    showsRaft = !showsRaft;
+    target.textContent = showsRaft ? "Hide Raft" : "Show Raft";
+    target.setAttribute("aria-expanded", String(showsRaft));
+    element("state").hidden = !showsRaft;
+    measure();
+    fillLegend();
+    redraw();
+  },
   theme: () => setTheme(document.documentElement.dataset.theme === "dark" ? "light" : "dark"),
   help: () => {
     const help = element("help");
@@ -335,6 +347,8 @@ function listen() {
     button.addEventListener("click", actions[button.dataset.do]);
   }
   document.querySelector('[data-do="broken"]').hidden = !data.violation;
+  document.querySelector('[data-do="raft"]').hidden = !IS_SERVICE;
+  element("state").hidden = !showsRaft;
 
   document.addEventListener("keydown", (event) => {
     if (event.target === filter) {

@@ -1,6 +1,7 @@
 //! Structured events from a simulation run or from flight recordings. Timelines are built from them
 //! without any text parsing.
 
+use crate::service::InstanceLanes;
 use detcd_env::recorder::Event;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -227,6 +228,8 @@ pub struct Record {
     pub failed_writes: Vec<FailedWrites>,
     /// The streams of all watchers.
     pub watches: Vec<Watch>,
+    /// The instances of a user's service, if the run has any.
+    pub instances: Vec<InstanceLanes>,
     /// The first violation.
     pub violation: Option<GuaranteeViolation>,
     /// The latency above which an fsync is shown as a stall.

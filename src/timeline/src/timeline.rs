@@ -1,5 +1,6 @@
 //! The data of a timeline, ready to be shown as HTML (`page`) or as text (`render_text`).
 
+use crate::service::InstanceLanes;
 use serde::Serialize;
 
 /// Microseconds since the timeline began.
@@ -13,6 +14,9 @@ pub(crate) const END_MARGIN: Micros = 2_000_000;
 
 /// A failure's page initially shows at least this much time before the violation.
 const FOCUS_MIN: Micros = 100_000;
+
+/// A service's failure often shows long after its cause, such as a lease expiry or a missed event.
+const SERVICE_FOCUS_MIN: Micros = 10_000_000;
 
 /// A timeline, ready for display. Members, clients and watchers are identified by their positions
 /// in these lists.
@@ -40,6 +44,7 @@ pub struct Timeline {
     pub(crate) calls: Vec<CallBar>,
     pub(crate) watchers: Vec<String>,
     pub(crate) watches: Vec<WatchBar>,
+    pub(crate) instances: Vec<InstanceLanes>,
     pub(crate) marks: Vec<Mark>,
     pub(crate) violation: Option<ViolationMarker>,
     /// The Raft messages to draw as arrows, sorted by send time. Only the simulator records them.
@@ -249,7 +254,8 @@ impl Timeline {
     }
 
     /// The period that explains the violation, if there is one. It covers the failed request, the
-    /// requests that were still pending, and the start of the last fault.
+    /// requests that were still pending, and the start of the last fault. For a user's service it
+    /// covers all faults, because shrinking has dropped those that do not matter.
     pub(crate) fn failure_period(&self) -> Option<(Micros, Micros)> {
         let at = self.violation.as_ref()?.at;
 
@@ -263,7 +269,11 @@ impl Timeline {
         let starts = pending.chain(wrong.or(latest)).map(|call| call.from);
         let last_fault =
             self.faults.iter().map(|fault| fault.from).filter(|from| *from <= to).max();
-        let from = starts.chain(last_fault).fold(at.saturating_sub(FOCUS_MIN), Micros::min);
+        let mut from = starts.chain(last_fault).fold(at.saturating_sub(FOCUS_MIN), Micros::min);
+        if !self.instances.is_empty() {
+            let faults = self.faults.iter().map(|fault| fault.from);
+            from = faults.fold(from.min(at.saturating_sub(SERVICE_FOCUS_MIN)), Micros::min);
+        }
 
         let margin = (to - from) / 20;
         Some((from.saturating_sub(margin), to + margin))
@@ -313,6 +323,10 @@ mod tests {
 
     /// The initial view of a run with one fault and one request, which fails at 30 s.
     fn focus(fault_secs: u64, request_secs: u64) -> Option<(Micros, Micros)> {
+        build_timeline(&failure(fault_secs, request_secs)).focus
+    }
+
+    fn failure(fault_secs: u64, request_secs: u64) -> Record {
         let description = String::new();
         let kind =
             EventKind::Fault { number: 0, class: "", description, evidence: None, members: vec![] };
@@ -332,14 +346,26 @@ mod tests {
             text: String::new(),
             is_about_logs: false,
         };
-        let record = Record {
+        Record {
             events: vec![TimedEvent { at: fault_secs * SECOND, member: None, kind }],
             calls: vec![call],
             violation: Some(violation),
             end: 30 * SECOND,
             ..Record::default()
-        };
-        build_timeline(&record).focus
+        }
+    }
+
+    #[test]
+    fn failure_period_of_a_service_begins_at_the_first_fault() {
+        let mut record = failure(10, 29);
+        record.events.extend(failure(28, 29).events);
+        record
+            .events
+            .insert(1, TimedEvent { at: SECOND * 11, member: None, kind: EventKind::Healed });
+        let name = "alice".into();
+        record.instances.push(InstanceLanes { name, process: vec![], leases: vec![], log: vec![] });
+
+        assert_eq!(build_timeline(&record).focus, Some((9_000_000, 31_000_000)));
     }
 
     #[test]
