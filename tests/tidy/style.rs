@@ -153,6 +153,7 @@ const MADSIM_BUDGET: &[(&str, usize)] = &[
     ("sim/scenario/src/lib.rs", 1),
     ("tests/scenarios/src/lib.rs", 1),
     ("examples/election/tests/channel.rs", 1),
+    ("examples/election/tests/failover.rs", 2),
     ("examples/election/tests/simulation.rs", 1),
 ];
 

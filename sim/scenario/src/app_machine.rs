@@ -107,10 +107,9 @@ impl AppMachine {
     fn channel(&self) -> Channel {
         self.state.lock().boots += 1;
         let label = format!("app/{}/{}", self.name, self.state.lock().boots);
-        let mut endpoints = self.sim.current();
-        SimRng::new(self.sim.plan().seed, &label).shuffle(&mut endpoints);
+        let rng = SimRng::new(self.sim.plan().seed, &label);
 
-        let wire = Caller::numbered(&self.sim, self.client).application_wire(endpoints);
+        let wire = Caller::numbered(&self.sim, self.client).application_wire(rng);
         Channel::new(tower::service_fn(move |request| {
             wire(request).map(|response| response.map_err(BoxError::from))
         }))

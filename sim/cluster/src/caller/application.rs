@@ -2,45 +2,60 @@
 //! through unchanged, and decodes a copy of each message for the trace and the timeline.
 
 use super::recording::OpenCall;
+use super::tonic_balancer::{TonicBalancer, send};
 use super::{Caller, Metadata};
 use crate::network::gateway::{PREFIX_BYTES, message_end};
+use crate::network::http::Sender;
 use bytes::{Bytes, BytesMut};
 use detcd_env::locks::Mutex;
-use detcd_proto::Channel;
 use detcd_proto::etcdserverpb::{WatchRequest, WatchResponse};
 use detcd_proto::transport::Wire;
 use detcd_rpc::http::DESCRIPTORS;
+use futures::FutureExt;
 use http_body_util::BodyExt;
 use hyper::HeaderMap;
 use hyper::body::Frame;
 use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor};
 use sim_check::history::calls::{Request, Response};
 use sim_check::history::{Stream, summary};
+use sim_machine::random::SimRng;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 impl Caller {
-    /// Sends each RPC to the next of `endpoints` that has a ready connection, and waits if there is
-    /// none. It retries nothing.
-    pub fn application_wire(self, endpoints: Vec<usize>) -> Wire {
+    /// A channel to all current members that behaves like tonic's. `rng` picks the endpoints.
+    pub fn application_wire(self, rng: SimRng) -> Wire {
+        let balancer = TonicBalancer::new(&self.cluster.current(), rng);
+        let balancer = Arc::new(tokio::sync::Mutex::new(balancer));
         Arc::new(move |request| {
-            Box::pin(call(self.scripted_balanced(&endpoints, Metadata::default()), request))
+            let caller = self.scripted_balanced(&[], Metadata::default());
+            let balancer = balancer.clone();
+            Box::pin(async move {
+                let (member, sender) = balancer.lock().await.pick().await;
+                call(caller, member, sender, request).await
+            })
         })
     }
 }
 
 async fn call(
     caller: Caller,
+    member: usize,
+    sender: Option<Sender>,
     request: hyper::Request<Body>,
 ) -> Result<hyper::Response<Body>, Status> {
-    let (member, channel) = caller.ready_channel().await;
-    let Channel::Wire(wire) = channel else { unreachable!("clients always use sockets") };
-    let Some(method) = method_at(request.uri().path()) else { return wire(request).await };
+    let Some(method) = method_at(request.uri().path()) else { return send(sender, request).await };
 
     let rpc = Arc::new(Mutex::new(RecordedRpc::new(caller, member, method)));
-    let response = wire(request.map(|body| tap(body, rpc.clone(), RecordedRpc::sent))).await;
+    let mut request = request.map(|body| tap(body, rpc.clone(), RecordedRpc::sent));
+    if sender.is_none() {
+        // Nothing will read the request, but the trace should show what has failed.
+        request.body_mut().frame().now_or_never();
+    }
+
+    let response = send(sender, request).await;
     match &response {
         Ok(response) => rpc.lock().check_status(response.headers()),
         Err(status) => rpc.lock().fail(status),

@@ -9,6 +9,7 @@ mod balancer;
 pub(crate) mod real_client;
 mod recording;
 pub mod tap;
+mod tonic_balancer;
 mod watch_stream;
 
 pub use watch_stream::WatchStream;
@@ -316,13 +317,9 @@ impl Caller {
 
     /// Waits for the next member with a ready connection, without a timeout.
     pub async fn ready_endpoint(self) -> usize {
-        self.ready_channel().await.0
-    }
-
-    async fn ready_channel(&self) -> (usize, Channel) {
         loop {
-            if let Some(ready) = self.next_endpoint() {
-                return ready;
+            if let Some((member, _)) = self.next_endpoint() {
+                return member;
             }
             timer::sleep(READY_POLL_INTERVAL).await;
         }
