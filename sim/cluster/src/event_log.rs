@@ -8,6 +8,7 @@ mod leases;
 pub mod record;
 mod reports;
 mod restore;
+mod service;
 pub(crate) mod tracer;
 mod transfer;
 mod triggers;
@@ -108,6 +109,9 @@ pub struct LeaseChange {
     pub at: Nanos,
     /// True for a revocation or an expiry, false for a grant.
     pub is_end: bool,
+    pub(crate) is_expiry: bool,
+    /// The TTL of a grant, in seconds.
+    pub ttl: Option<u64>,
 }
 
 /// Everything that is recorded about a run. Members are identified by their slot numbers.
@@ -137,6 +141,8 @@ pub struct EventLog {
     pub has_application: bool,
     /// The names that a script has given to its clients, by client number.
     pub client_names: BTreeMap<u64, String>,
+    /// The instances of a user's service, by client number.
+    instances: BTreeMap<u64, service::InstanceLog>,
     /// The number of requests that a script has sent.
     pub(crate) scripted_requests: usize,
     /// The histories that ended with a restore from a snapshot, for the timeline.
@@ -214,6 +220,7 @@ impl SharedEventLog {
             is_scripted: false,
             has_application: false,
             client_names: BTreeMap::new(),
+            instances: BTreeMap::new(),
             scripted_requests: 0,
             earlier_histories: Vec::new(),
             triggers: Vec::new(),

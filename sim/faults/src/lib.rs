@@ -21,6 +21,7 @@ pub mod corruption;
 mod disks;
 mod freeze;
 pub mod heal;
+mod instances;
 mod network;
 pub mod ongoing;
 mod operations;
@@ -76,6 +77,10 @@ impl<'a> Effect<'a> {
 /// Starts the fault of `action`.
 fn start<'a>(cluster: &'a Cluster, action: &'a Action) -> Effect<'a> {
     let fault = &action.fault;
+    if let Some((effect, settings)) = fault.on_instance() {
+        return instances::start(cluster, effect, settings, /* hit */ None);
+    }
+
     match fault.kind() {
         FaultKind::Partition => partitions::start(cluster, fault),
         FaultKind::Network => network::start(cluster, fault),

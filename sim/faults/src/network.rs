@@ -25,6 +25,14 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
         Fault::Loss { ref links, per_mille, for_ms } => {
             Effect::reversible(lose_packets(cluster, links, per_mille), for_ms)
         }
+        Fault::LagMember { target, lag_ms, for_ms } => {
+            let member = cluster.resolve(target);
+            let peers = (0..cluster.slot_count()).filter(|peer| *peer != member);
+            let links = Vec::from_iter(peers.map(|peer| (peer, member)));
+            let lag = ms(lag_ms)..ms(lag_ms + 1);
+            let undo = impair(cluster, &links, Impairment::Latency(lag.clone()), lag.end);
+            Effect::reversible(undo, for_ms)
+        }
         Fault::SlowLinks { bytes_per_second, value_bytes, for_ms } => {
             cluster.spawn_client(|caller| burst::put_long_value(caller, value_bytes));
             let cause = cluster.tolerate(Cause::SlowLinks, ALL, Duration::ZERO);

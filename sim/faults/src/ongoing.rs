@@ -1,5 +1,7 @@
 //! The faults of a script. Unlike those of a plan, most last until the script ends them.
 
+mod sequence;
+
 use crate::{Effect, partitions, schedule};
 use futures::FutureExt;
 use madsim::task::NodeId;

@@ -1,11 +1,17 @@
 //! What operators and clients do to a cluster: stops, upgrades, leadership transfers and overload.
 
-use crate::{Effect, sleep_ms};
+use crate::{Effect, ms, sleep_ms};
 use detcd_env::ProcessSignal::{Interrupt, Terminate};
+use detcd_proto::etcdserverpb::CompactionRequest;
+use detcd_server::Caller;
 use sim_cluster::clients::{burst, greedy, operator};
 use sim_cluster::members::cluster::Cluster;
 use sim_machine::time::SECOND;
-use sim_plan::fault::Fault;
+use sim_machine::timer;
+use sim_plan::fault::{Fault, Target};
+
+/// The leader may be paused, or lack a quorum.
+const COMPACTION_TIMEOUT_MS: u64 = 5_000;
 
 pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
     match *fault {
@@ -23,6 +29,7 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
             cluster.spawn_client(|caller| operator::move_leader(caller, cluster.resolve(to)));
             Effect::done()
         }
+        Fault::Compact {} => Effect::steps(compact(cluster)),
         Fault::Burst { target, requests } => {
             cluster.spawn_client(|caller| burst::run(caller, cluster.resolve(target), requests));
             Effect::done()
@@ -32,6 +39,20 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
             Effect::steps(sleep_ms(for_ms))
         }
         _ => unreachable!("{fault:?} has no implementation among the operations"),
+    }
+}
+
+/// Compacts from within the leader, as `--auto-compaction-retention` does, which needs no login.
+async fn compact(cluster: &Cluster) {
+    let compaction = cluster.spawn_in_process(cluster.resolve(Target::Leader), async |server| {
+        let revision = server.state.read().store.revision();
+        let request = CompactionRequest { revision, physical: false };
+        server.kv.compact(&Caller::server(), request).await.map(|_| revision)
+    });
+
+    let Some(compaction) = compaction else { return };
+    if let Ok(Some(Ok(revision))) = timer::timeout(ms(COMPACTION_TIMEOUT_MS), compaction).await {
+        cluster.event_log().note(&format!("compacted at revision {revision}"));
     }
 }
 

@@ -1,11 +1,12 @@
 //! Runs faults for the durations in their fields, as a plan lists them, and announces them in the
 //! trace and the timeline.
 
-use crate::{ms, sleep_ms};
+use crate::{instances, ms, sleep_ms};
 use detcd_env::locks::Mutex;
 use detcd_timeline::record::EventKind;
 use sim_cluster::members::cluster::Cluster;
-use sim_cluster::owned::AbortOnDrop;
+use sim_cluster::network::instances::Hit;
+use sim_cluster::owned::{AbortOnDrop, Undo};
 use sim_plan::fault::trigger::Trigger;
 use sim_plan::fault::{Action, Fault, describe};
 use std::collections::BTreeSet;
@@ -84,8 +85,21 @@ pub(crate) async fn execute(
         cluster.event_log().line(format_args!("m{member} sets a fault off: {event:?}"));
         cluster.event_log().reach("event-triggered fault");
     }
+    if let Ok(hit) = instances::aim(&cluster, &mut action.fault).await {
+        inject_in_turn(cluster, number, action, overrides, hit).await;
+    }
+}
+
+/// Injects a fault once no other one controls the same setting.
+pub(crate) async fn inject_in_turn(
+    cluster: Cluster,
+    number: usize,
+    action: Action,
+    overrides: Overrides,
+    hit: Option<Hit>,
+) {
     if !overrides_setting(&action.fault) {
-        return inject(cluster, number, action).await;
+        return inject(cluster, number, action, hit).await;
     }
 
     // Serialize such faults, or the end of the shorter one would cancel both.
@@ -97,12 +111,12 @@ pub(crate) async fn execute(
         }
         sleep_ms(10).await;
     };
-    inject(cluster, number, action).await;
-    overrides.lock().remove(&setting);
+    let _turn = Undo::new(move || drop(overrides.lock().take(&setting)));
+    inject(cluster, number, action, hit).await;
 }
 
 /// Begins the fault of `action`, and returns when it is over. `number` names it in the timeline.
-async fn inject(cluster: Cluster, number: usize, action: Action) {
+async fn inject(cluster: Cluster, number: usize, action: Action, hit: Option<Hit>) {
     let fault = &action.fault;
     // The target is resolved here only for the timeline. The fault resolves it again.
     let members = describe::affected_members(fault, |target| cluster.resolve(target));
@@ -116,7 +130,11 @@ async fn inject(cluster: Cluster, number: usize, action: Action) {
     }
     announce(&cluster, number, fault, description, members);
 
-    crate::start(&cluster, &action).finish().await;
+    let effect = match fault.on_instance() {
+        Some((effect, settings)) => instances::start(&cluster, effect, settings, hit),
+        None => crate::start(&cluster, &action),
+    };
+    effect.finish().await;
     announce_end(&cluster, number, fault.class());
 }
 

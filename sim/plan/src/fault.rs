@@ -2,12 +2,14 @@
 
 pub mod describe;
 mod disk_error;
+pub mod instance;
 mod kind;
 pub mod trigger;
 
 pub use disk_error::DiskError;
 pub use kind::FaultKind;
 
+use instance::InstanceFault;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sim_machine::random::SimRng;
 
@@ -369,6 +371,31 @@ pub enum Fault {
 
     /// One client consumes as much of the target's memory as it can.
     Greedy { target: Target, for_ms: u64 },
+
+    // --- a user's service ---
+    /// Holds back a request of an instance, and all that follows it on its connection.
+    DelayRequest(InstanceFault),
+    /// Holds back a response to an instance, and all that follows it on its connection.
+    DelayResponse(InstanceFault),
+    /// Like `delay-response`, but then resets the connection. By default it hits the response to a
+    /// write, which has been committed.
+    LoseResponse(InstanceFault),
+    /// Resets an instance's connections that carry a watch. New watches begin only after `for_ms`.
+    BreakWatch(InstanceFault),
+    /// Holds back an instance's lease renewals, while its other RPCs work.
+    WithholdRenewals(InstanceFault),
+    /// Suspends an instance, as with SIGSTOP.
+    PauseInstance(InstanceFault),
+    /// Kills an instance, and starts it again after `for_ms`.
+    KillInstance(InstanceFault),
+    /// Cuts the links between an instance and all members.
+    PartitionInstance(InstanceFault),
+    /// Messages from its peers reach the target `lag_ms` late, so that its serializable reads and
+    /// its watches lag. Members must communicate over TCP.
+    LagMember { target: Target, lag_ms: u64, for_ms: u64 },
+    /// The leader compacts up to its current revision.
+    Compact {},
+
     // --- members ---
     /// An operator adds a member and starts it. With `promote`, a learner is promoted as soon as
     /// the server allows it.
@@ -475,6 +502,16 @@ impl Fault {
             Fault::TransferLeader { .. } => "transfer-leader",
             Fault::Burst { .. } => "burst",
             Fault::Greedy { .. } => "greedy",
+            Fault::DelayRequest(_) => "delay-request",
+            Fault::DelayResponse(_) => "delay-response",
+            Fault::LoseResponse(_) => "lose-response",
+            Fault::BreakWatch(_) => "break-watch",
+            Fault::WithholdRenewals(_) => "withhold-renewals",
+            Fault::PauseInstance(_) => "pause-instance",
+            Fault::KillInstance(_) => "kill-instance",
+            Fault::PartitionInstance(_) => "partition-instance",
+            Fault::LagMember { .. } => "lag-member",
+            Fault::Compact {} => "compact",
             Fault::AddMember { .. } => "add-member",
             Fault::UpdateMember { .. } => "update-member",
             Fault::RemoveMember { .. } => "remove-member",

@@ -22,6 +22,7 @@ mod real_clients;
 pub mod replan;
 pub mod script;
 pub mod second_phase;
+pub mod service_faults;
 pub mod settings;
 mod short_form;
 pub mod spelling;

@@ -10,6 +10,7 @@ mod context;
 mod disk_errors;
 mod partitions;
 
+pub(crate) use chosen::GROUPS;
 pub use chosen::{FaultChoice, InvalidFaultName};
 pub use context::PlanContext;
 

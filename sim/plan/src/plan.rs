@@ -681,6 +681,9 @@ impl Plan {
                 Fault::FsyncSlow { from_ms, to_ms, .. } if from_ms > to_ms => {
                     return Err(InvalidPlan::EmptyLatencyRange);
                 }
+                Fault::LagMember { .. } if !self.options.uses_tcp() => {
+                    return Err(InvalidPlan::LinksWithoutTcp(*at_ms));
+                }
                 Fault::Delay { links, .. }
                 | Fault::Loss { links, .. }
                 | Fault::ResetLinks { links, .. }

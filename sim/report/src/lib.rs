@@ -14,3 +14,4 @@ pub mod summary;
 pub mod sweep;
 pub mod threads;
 pub mod trace_options;
+pub mod watchdog;

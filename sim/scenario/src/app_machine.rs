@@ -1,7 +1,9 @@
 //! The machine on which a user's application runs, and its channel to the cluster.
 
 use crate::time::secs;
+use detcd_env::escape::printable;
 use detcd_env::locks::Mutex;
+use detcd_timeline::service::BarKind;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use madsim::runtime::Handle;
@@ -10,9 +12,12 @@ use sim_check::guarantee::Guarantee;
 use sim_cluster::caller::Caller;
 use sim_cluster::launcher::logs;
 use sim_cluster::members::cluster::Cluster as SimCluster;
+use sim_cluster::network::instances::Process;
 use sim_cluster::owned::Undo;
 use sim_machine::random::SimRng;
+use sim_machine::time::SECOND;
 use sim_report::isolation::take_panic;
+use sim_report::watchdog;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,10 +31,10 @@ const RESTART_DELAY: Duration = secs(1);
 /// A gRPC channel to the cluster, for a client built on tonic 0.14. With the `etcd-client` crate
 /// and its `raw-channel` feature, pass it to `Client::from_channel` as `Channel::Custom(channel)`.
 ///
-/// It connects to all members, sends each RPC to the next one whose connection is ready, and waits
-/// while there is none. It retries nothing. A stream stays on its member, and fails when that
-/// connection breaks. It sends no keepalive pings and sets no timeout, so an RPC to a paused or
-/// partitioned member hangs until the fault ends.
+/// It behaves like the channel of `etcd_client::Client::connect` with default options. Each RPC goes
+/// to a random member, and fails if that member refuses connections. It retries nothing. A stream
+/// stays on its member, and fails when that connection breaks. It sends no keepalive pings and sets
+/// no timeout, so an RPC to a paused or partitioned member hangs until the fault ends.
 pub type Channel = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, BoxError>;
 
 /// The entry point of an application. Its error is already formatted.
@@ -49,9 +54,11 @@ pub(crate) struct AppMachine {
 #[derive(Default)]
 struct State {
     boots: u64,
+    kills: u64,
     /// The number of faults that keep it down, and of those that pause it.
     holds: u32,
     pauses: u32,
+    has_finished: bool,
 }
 
 impl AppMachine {
@@ -60,13 +67,19 @@ impl AppMachine {
         let event_log = sim.event_log();
         let client = Caller::new(sim).client;
         let node = sim.client_node(client).id();
-        event_log.lock().client_names.insert(client, name.to_string());
         event_log.lock().has_application = true;
-        logs::trace_application(event_log, node, name);
+        logs::trace_application(event_log, node, client);
+        watchdog::beat(event_log.now() / SECOND);
 
-        let (sim, name) = (sim.clone(), name.to_string());
-        let machine =
-            Arc::new(AppMachine { sim, name, client, node, main, state: Mutex::default() });
+        let machine = Arc::new(AppMachine {
+            sim: sim.clone(),
+            name: name.to_string(),
+            client,
+            node,
+            main,
+            state: Mutex::default(),
+        });
+        sim.add_instance(name, client, node, Some(machine.clone()));
         machine.start();
         machine
     }
@@ -76,6 +89,7 @@ impl AppMachine {
         runtime.kill(self.node);
         runtime.restart(self.node);
         self.sim.event_log().line(format_args!("{} starts", self.name));
+        self.set_state(BarKind::Running, "starts");
 
         // The application's future need not be `Send`, so it has to be created on its node.
         let machine = self.clone();
@@ -90,12 +104,15 @@ impl AppMachine {
         let main = async { (self.main)(self.channel()).await };
         match AssertUnwindSafe(main).catch_unwind().await {
             Ok(Ok(())) => {
-                event_log.note(&format!("{} has finished", self.name));
+                event_log.line(format_args!("{} has finished", self.name));
+                self.set_state(BarKind::Down, "has finished");
+                self.state.lock().has_finished = true;
                 Handle::current().kill(self.node);
             }
             Ok(Err(error)) => {
-                event_log.note(&format!("{} has failed: {error}", self.name));
-                self.sim.undo_after(RESTART_DELAY, self.hold_down());
+                event_log.line(format_args!("{} has failed: {}", self.name, printable(&error)));
+                event_log.record_instance_error(self.client, &error);
+                self.sim.undo_after(RESTART_DELAY, self.hold_down(&format!("failed: {error}")));
             }
             Err(_) => {
                 event_log.fail(Guarantee::Assertion, format!("{}: {}", self.name, take_panic()))
@@ -103,7 +120,7 @@ impl AppMachine {
         }
     }
 
-    /// A channel without connections. Each process begins with a random member.
+    /// A channel without connections.
     fn channel(&self) -> Channel {
         self.state.lock().boots += 1;
         let label = format!("app/{}/{}", self.name, self.state.lock().boots);
@@ -115,8 +132,16 @@ impl AppMachine {
         }))
     }
 
-    pub(crate) fn hold_down(self: &Arc<Self>) -> Undo {
+    fn set_state(&self, state: BarKind, text: &str) {
+        self.sim.event_log().set_instance_state(self.client, state, text);
+    }
+
+    /// Kills the process, and starts a new one when the result is dropped. `reason` is a label for
+    /// the timeline.
+    pub(crate) fn hold_down(self: &Arc<Self>, reason: &str) -> Undo {
+        self.set_state(BarKind::Down, reason);
         self.state.lock().holds += 1;
+        self.state.lock().kills += 1;
         Handle::current().kill(self.node);
 
         let machine = self.clone();
@@ -126,23 +151,41 @@ impl AppMachine {
             if state.holds == 0 {
                 // The new process is not paused.
                 state.pauses = 0;
+                state.has_finished = false;
                 drop(state);
                 machine.start();
             }
         })
     }
+}
 
-    pub(crate) fn pause(self: &Arc<Self>) -> Undo {
-        self.state.lock().pauses += 1;
+impl Process for AppMachine {
+    fn pause(self: Arc<Self>) -> Undo {
+        let mut state = self.state.lock();
+        if state.holds > 0 || state.has_finished {
+            return Undo::new(|| {});
+        }
+        state.pauses += 1;
+        let kills = state.kills;
+        drop(state);
+        self.set_state(BarKind::Paused, "is paused");
         Handle::current().pause(self.node);
 
-        let machine = self.clone();
-        self.sim.undo(move |_| {
-            let mut state = machine.state.lock();
-            state.pauses = state.pauses.saturating_sub(1);
+        self.sim.clone().undo(move |_| {
+            // A kill has ended the pause already.
+            let mut state = self.state.lock();
+            if state.kills != kills {
+                return;
+            }
+            state.pauses -= 1;
             if state.pauses == 0 {
-                Handle::current().resume(machine.node);
+                self.set_state(BarKind::Running, "resumes");
+                Handle::current().resume(self.node);
             }
         })
+    }
+
+    fn kill(self: Arc<Self>) -> Option<Undo> {
+        Some(self.hold_down("is killed"))
     }
 }

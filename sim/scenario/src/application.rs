@@ -4,9 +4,11 @@ use crate::app_machine::{AppMachine, Channel, Main};
 use crate::cluster::{Cluster, Member};
 use crate::faults::ActiveFault;
 use futures::FutureExt;
+use sim_cluster::network::instances::Process;
 use sim_cluster::owned::Undo;
+use sim_plan::fault::Fault;
 use sim_plan::fault::describe::names;
-use sim_plan::fault::{Fault, Target};
+use sim_plan::fault::instance::InstanceFault;
 use std::cell::RefCell;
 use std::fmt::Display;
 use std::rc::Rc;
@@ -68,7 +70,7 @@ impl Cluster {
 
     /// Keeps all applications down until the results are dropped.
     pub(crate) fn hold_apps_down(&self) -> Vec<Undo> {
-        self.apps.borrow().iter().map(AppMachine::hold_down).collect()
+        self.apps.borrow().iter().map(|app| app.hold_down("is stopped")).collect()
     }
 }
 
@@ -77,8 +79,9 @@ impl App {
     /// Kills all tasks of the application. It starts again when the fault ends. Unlike after a real
     /// crash, its destructors run, but they cannot reach the network.
     pub fn crash(&self) -> ActiveFault {
-        let like = Fault::Kill { target: Target::Any(0), down_ms: 0 };
-        let fault = self.begin(like, format!("kill {}", self.name()), || self.machine.hold_down());
+        let like = Fault::KillInstance(InstanceFault::default());
+        let fault = self
+            .begin(like, format!("kill {}", self.name()), || self.machine.hold_down("is killed"));
         self.crashes.borrow_mut().push(fault.number);
         fault
     }
@@ -94,8 +97,8 @@ impl App {
     /// Suspends all tasks of the application while time passes, as a long garbage collection or a
     /// VM migration does.
     pub fn pause(&self) -> ActiveFault {
-        let like = Fault::Pause { target: Target::Any(0), for_ms: 0 };
-        self.begin(like, format!("pause {}", self.name()), || self.machine.pause())
+        let like = Fault::PauseInstance(InstanceFault::default());
+        self.begin(like, format!("pause {}", self.name()), || self.machine.clone().pause())
     }
 
     /// Blocks all traffic between the application and these members.
@@ -108,7 +111,7 @@ impl App {
             links.extend(sim.links_to_client(*member, self.machine.node));
         }
 
-        let like = Fault::CutClients { target: Target::Any(0), for_ms: 0 };
+        let like = Fault::PartitionInstance(InstanceFault::default());
         self.begin(like, format!("partition {} from {}", self.name(), names(members)), || {
             sim.cut(links)
         })

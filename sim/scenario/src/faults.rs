@@ -226,6 +226,9 @@ impl Cluster {
         if let Err(error) = self.sim.plan().validate_scripted_fault(fault) {
             panic!("invalid fault {fault:?}: {error}");
         }
+        if let Err(error) = self.sim.check_instance(fault) {
+            panic!("{error}");
+        }
     }
 
     #[track_caller]

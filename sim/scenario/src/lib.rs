@@ -61,6 +61,7 @@ pub use watch::{Event, Watch};
 
 pub use futures::future::{join, join_all};
 pub use sim_machine::random::SimRng;
+pub use sim_plan::fault::instance::{InstanceFault, Rpc};
 pub use sim_plan::fault::trigger::TriggerEvent;
 pub use sim_plan::fault::{Damage, Direction, Fault, Shape, Target};
 pub use tokio::time::Instant;

@@ -3,12 +3,10 @@
 use crate::client::{Client, Error};
 use crate::cluster::Cluster;
 use crate::script;
-use sim_check::causes::Cause;
 use sim_check::history::History;
 use sim_cluster::clients::backups;
 use sim_cluster::event_log::images;
-use sim_cluster::members::cluster::id_of;
-use sim_cluster::members::restore::restored_disk;
+use sim_cluster::members::restore::replace_data;
 use std::sync::Arc;
 
 /// A snapshot file, as written by `etcdctl snapshot save`.
@@ -17,6 +15,13 @@ pub struct Snapshot {
     /// The log up to the snapshot, from which the model derives the restored state.
     history: Arc<History>,
     root_password: Option<String>,
+}
+
+impl Snapshot {
+    /// The contents of the file.
+    pub fn bytes(&self) -> &[u8] {
+        &self.file
+    }
 }
 
 impl std::fmt::Debug for Snapshot {
@@ -67,16 +72,9 @@ impl Cluster {
         }
         script::check_history(sim).await;
 
-        let ids = voters.iter().map(|voter| (id_of(&sim.plan().options, *voter), *voter)).collect();
-        sim.event_log().restore(snapshot.history.clone(), ids);
+        let restored = replace_data(sim, &voters, &snapshot.file, snapshot.history.clone()).await;
+        restored.expect("restore failed");
         sim.event_log().lock().root_password.clone_from(&snapshot.root_password);
-        for &voter in &voters {
-            let disk = restored_disk(&snapshot.file, voter, &voters).await.expect("restore failed");
-            sim.disk(voter).roll_back_to(&disk);
-            sim.state(voter).log_corrupt = false;
-            sim.state(voter).checkpoints_corrupt = false;
-            sim.event_log().end(Cause::Damage, 1 << voter);
-        }
 
         for voter in voters {
             self.restart(voter);

@@ -102,7 +102,7 @@ pub(crate) fn outcome(cluster: &Cluster) -> Outcome {
     }
     Outcome {
         plan: plan.clone(),
-        violation,
+        violation: violation.map(|violation| with_last_errors(violation, event_log)),
         trace_hash: event_log.trace.hash(),
         trace_lines: event_log.trace.line_count(),
         trace,
@@ -124,6 +124,12 @@ pub(crate) fn after_panic(plan: &Plan, event_log: &SharedEventLog, message: Stri
     outcome.trace = event_log.trace.kept().map(str::to_string).collect();
     outcome.record = record::record(plan, &mut event_log, Some(&violation));
     outcome.history = outcome.record.is_some().then(|| event_log.history.clone());
-    outcome.violation = Some(violation);
+    outcome.violation = Some(with_last_errors(violation, &event_log));
     outcome
+}
+
+/// An instance that keeps failing would otherwise show only as a timeout.
+fn with_last_errors(mut violation: Violation, event_log: &EventLog) -> Violation {
+    violation.text += &event_log.last_errors();
+    violation
 }

@@ -75,6 +75,7 @@ pub fn record(
             text: violation.brief().text,
             is_about_logs: violation.guarantee.is_about_logs(),
         }),
+        instances: event_log.instance_lanes(end),
         slow_sync: options.heartbeat_ms * MILLISECOND,
         end,
         ..Record::default()

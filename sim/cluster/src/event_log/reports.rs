@@ -532,7 +532,12 @@ impl SharedEventLog {
 
         self.describe_lease_change(member, event);
         let is_end = matches!(event, Event::LeaseEnded { .. });
-        self.lock().leases.insert(id, LeaseChange { index, at, is_end });
+        let is_expiry = matches!(event, Event::LeaseEnded { expired: true, .. });
+        let ttl = match *event {
+            Event::LeaseGranted { ttl, .. } => u64::try_from(ttl).ok(),
+            _ => None,
+        };
+        self.lock().leases.insert(id, LeaseChange { index, at, is_end, is_expiry, ttl });
 
         let elected_at = self.lock().members[member].elected_at;
         match event {

@@ -30,22 +30,18 @@ impl Tracer {
 
     /// Traces a log line at the simulated time, which the member's own clock may not match.
     pub(crate) fn log(&self, event: &tracing::Event<'_>) {
-        self.log_as(&format!("m{}", self.member), event);
+        let text = format!("log m{} {}", self.member, log_line(event));
+        self.update(|event_log| event_log.trace.detail(self.now(), format_args!("{text}")));
     }
 
-    /// Like [`log`](Self::log), for the process `name`.
-    pub(crate) fn log_as(&self, name: &str, event: &tracing::Event<'_>) {
-        let mut text = format!("log {name} {}", event.metadata().level());
-        event.record(&mut |field: &Field, value: &dyn Debug| {
-            let written = match field.name() {
-                "message" => write!(text, " {value:?}"),
-                name => write!(text, " {name}={value:?}"),
-            };
-            written.expect("writing to a String cannot fail");
+    /// Like [`log`](Self::log), for the instance `client`. The timeline gets the line too.
+    pub(crate) fn log_instance(&self, client: u64, event: &tracing::Event<'_>) {
+        let text = log_line(event);
+        self.update(|event_log| {
+            let name = &event_log.client_names[&client];
+            event_log.trace.detail(self.now(), format_args!("log {name} {text}"));
+            event_log.add_instance_line(client, self.now(), text);
         });
-
-        let text = detcd_env::escape::printable(&text);
-        self.update(|event_log| event_log.trace.detail(self.now(), format_args!("{text}")));
     }
 
     /// Writes the format that [`sim_check::trace::Line::message`] parses.
@@ -72,6 +68,19 @@ impl Tracer {
             change(&mut event_log);
         }
     }
+}
+
+/// The level, the message and the fields of an event.
+fn log_line(event: &tracing::Event<'_>) -> String {
+    let mut text = event.metadata().level().to_string();
+    event.record(&mut |field: &Field, value: &dyn Debug| {
+        let written = match field.name() {
+            "message" => write!(text, " {value:?}"),
+            name => write!(text, " {name}={value:?}"),
+        };
+        written.expect("writing to a String cannot fail");
+    });
+    detcd_env::escape::printable(&text).to_string()
 }
 
 impl Recorder for Tracer {

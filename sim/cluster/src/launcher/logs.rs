@@ -15,8 +15,8 @@ use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
 enum Route {
     /// The log of a daemon, and the trace if it is kept.
     Daemon(Logs, Option<Tracer>),
-    /// The trace, under the name of an application.
-    Application(String, Tracer),
+    /// The trace and the timeline, for the application with this client number.
+    Application(u64, Tracer),
 }
 
 thread_local! {
@@ -31,9 +31,9 @@ pub(super) fn route_to(logs: &Logs, tracer: Option<Tracer>) {
 }
 
 /// Adds the events of the application on `node` to a full trace, up to the level INFO.
-pub fn trace_application(event_log: &SharedEventLog, node: NodeId, name: &str) {
+pub fn trace_application(event_log: &SharedEventLog, node: NodeId, client: u64) {
     if let Some(tracer) = Tracer::new(event_log, /* member */ 0) {
-        let route = Route::Application(name.to_string(), tracer);
+        let route = Route::Application(client, tracer);
         ROUTES.with_borrow_mut(|routes| routes.insert(node, route));
     }
 }
@@ -68,7 +68,7 @@ impl Subscriber for ProcessLogs {
                     tracer.log(event);
                 }
             }
-            Some(Route::Application(name, tracer)) => tracer.log_as(name, event),
+            Some(Route::Application(client, tracer)) => tracer.log_instance(*client, event),
             _ => {}
         });
     }

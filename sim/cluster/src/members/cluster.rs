@@ -2,6 +2,7 @@
 //! operations on them and their links.
 
 mod damage;
+mod instances;
 mod links;
 mod scripted;
 
@@ -11,6 +12,7 @@ use crate::event_log::{EventLog, SharedEventLog};
 use crate::launcher::Machine;
 use crate::network::addresses::peer_address;
 use crate::network::host_names::peer_urls;
+use crate::network::instances::Instances;
 use crate::network::resets::TrafficFaults;
 use crate::network::sockets;
 use crate::owned::{AbortOnDrop, Undo};
@@ -41,6 +43,7 @@ use sim_plan::settings::TOKEN;
 use sim_settings::Start;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -49,6 +52,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 pub use super::process::{Stop, StopKind};
+pub use instances::UnknownInstance;
 pub use links::Link;
 
 /// The number of the first machine that is not a member. No member has an address this high.
@@ -62,6 +66,12 @@ pub fn id_of(options: &Options, member: usize) -> u64 {
 /// Maps the ID of each initial member to its slot, which is its index in the simulator.
 pub fn ids(options: &Options) -> BTreeMap<u64, usize> {
     (0..options.members).map(|member| (id_of(options, member), member)).collect()
+}
+
+/// Each client has its own IP address, with 250 clients in a subnet.
+fn client_ip(client: u64) -> IpAddr {
+    let subnet = u8::try_from(client / 250).expect("subnet should be in range");
+    IpAddr::from([10, 2, subnet, 1 + (client % 250) as u8])
 }
 
 /// All members and links of a run. Clones refer to the same cluster.
@@ -79,6 +89,7 @@ struct Inner {
     event_log: SharedEventLog,
     members: Vec<Slot>,
     clients: Mutex<Vec<NodeId>>,
+    instances: Instances,
     /// The number of callers so far.
     callers: AtomicU64,
     spare_machines: AtomicUsize,
@@ -159,6 +170,7 @@ impl Cluster {
             event_log: event_log.clone(),
             members,
             clients: Mutex::default(),
+            instances: Instances::default(),
             callers: AtomicU64::new(0),
             spare_machines: AtomicUsize::new(0),
             is_over: AtomicBool::new(false),
@@ -291,13 +303,8 @@ impl Cluster {
 
     /// Makes a node for a client.
     pub fn client_node(&self, client: u64) -> madsim::runtime::NodeHandle {
-        // Each client gets its own IP address, with 250 clients in a subnet.
-        let subnet = u8::try_from(client / 250).expect("subnet should be in range");
-        let host = 1 + (client % 250) as u8;
-        let ip = [10, 2, subnet, host];
-
         let runtime = &self.inner.runtime;
-        let node = runtime.create_node().name(format!("c{client}")).ip(ip.into()).build();
+        let node = runtime.create_node().name(format!("c{client}")).ip(client_ip(client)).build();
         self.inner.clients.lock().push(node.id());
         node
     }
@@ -681,6 +688,7 @@ impl Cluster {
         for client in self.client_nodes() {
             self.inner.runtime.kill(client);
         }
+        self.inner.instances.clear();
     }
 
     /// Makes the runtime forget finished tasks, and records how many tasks each member has.

@@ -1,14 +1,51 @@
 //! Restores a backup to a new disk, as `detcdutl snapshot restore` does.
 
+use super::cluster::{Cluster, id_of};
 use crate::event_log::images::AnyError;
 use crate::launcher::founder;
 use detcd_env::MemDisk;
 use detcd_storage::{BackupFile, RestoreOptions};
+use sim_check::causes::Cause;
+use sim_check::history::History;
 use sim_machine::directories::DATA_DIR;
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskFaults;
 use std::path::Path;
 use std::sync::Arc;
+
+/// Gives the members of a cluster that has just been started the data of `backup`. The model does
+/// not know that data, so responses are no longer checked.
+///
+/// # Errors
+/// If `backup` is not a valid backup.
+pub async fn start_from_backup(cluster: &Cluster, backup: &[u8]) -> Result<(), AnyError> {
+    let voters = cluster.current();
+    let _down = Vec::from_iter(voters.iter().map(|voter| cluster.hold_down(*voter, false)));
+    cluster.event_log().lock().has_application = true;
+    replace_data(cluster, &voters, backup, Arc::default()).await
+}
+
+/// Replaces the data of `voters`, which must be down, with `backup`. `history` led to the backup.
+///
+/// # Errors
+/// If `backup` is not a valid backup.
+pub async fn replace_data(
+    cluster: &Cluster,
+    voters: &[usize],
+    backup: &[u8],
+    history: Arc<History>,
+) -> Result<(), AnyError> {
+    let ids = voters.iter().map(|voter| (id_of(&cluster.plan().options, *voter), *voter)).collect();
+    cluster.event_log().restore(history, ids);
+    for &voter in voters {
+        let disk = restored_disk(backup, voter, voters).await?;
+        cluster.disk(voter).roll_back_to(&disk);
+        cluster.state(voter).log_corrupt = false;
+        cluster.state(voter).checkpoints_corrupt = false;
+        cluster.event_log().end(Cause::Damage, 1 << voter);
+    }
+    Ok(())
+}
 
 /// A new disk with the data directory of `member` in a cluster of `voters`.
 ///

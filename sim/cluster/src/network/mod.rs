@@ -4,5 +4,8 @@ pub mod addresses;
 pub(crate) mod gateway;
 pub mod host_names;
 pub mod http;
+pub mod instances;
+pub(crate) mod interceptor;
 pub(crate) mod resets;
 pub mod sockets;
+mod traffic;

@@ -2,7 +2,7 @@
 //! and writes, stalls, resets, half-closing, and connection attempts that get no response.
 
 use crate::owned::Undo;
-use detcd_net::{Accepted, Listen, Opened};
+use detcd_net::{Accepted, Listen, Opened, Socket};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use madsim::net::ipvs::{Scheduler, ServiceAddr};
@@ -17,6 +17,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
@@ -63,7 +64,12 @@ struct Sockets {
     /// The time at which each machine's link will finish sending its queued packets.
     link_free_at: BTreeMap<NodeId, Instant>,
     impaired: Vec<Arc<ImpairedLinks>>,
+    /// By the address of a client.
+    interceptors: BTreeMap<IpAddr, Wrap>,
 }
+
+/// Wraps the server's end of a connection.
+type Wrap = Rc<dyn Fn(SimSocket) -> Box<dyn Socket>>;
 
 /// A fault on a single link.
 pub enum Impairment {
@@ -186,7 +192,20 @@ pub fn begin(seed: u64, options: &Options) {
         bytes_per_second: None,
         link_free_at: BTreeMap::new(),
         impaired: Vec::new(),
+        interceptors: BTreeMap::new(),
     }));
+}
+
+/// Wraps the server's end of each connection that `client` opens from now on.
+pub(crate) fn intercept(client: IpAddr, wrap: impl Fn(SimSocket) -> Box<dyn Socket> + 'static) {
+    with_sockets(|sockets| sockets.interceptors.insert(client, Rc::new(wrap)));
+}
+
+fn intercepted(socket: SimSocket, client: IpAddr) -> Box<dyn Socket> {
+    match with_sockets(|sockets| sockets.interceptors.get(&client).cloned()) {
+        Some(wrap) => wrap(socket),
+        None => Box::new(socket),
+    }
 }
 
 /// Refuses connections to a machine's peer ports until it first accepts one there.
@@ -363,6 +382,8 @@ struct Pipe {
     unread: usize,
     is_shut_down: bool,
     has_lost_reader: bool,
+    /// The number of faults that keep the reader from reading.
+    holds: u32,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
@@ -379,6 +400,27 @@ impl Pipe {
         if let Some(writer) = self.writer.take() {
             writer.wake();
         }
+    }
+}
+
+/// Injects faults into one connection.
+pub(crate) struct Control(Arc<Mutex<Connection>>);
+
+impl Control {
+    pub(crate) fn reset(&self) {
+        lock(&self.0).reset();
+    }
+
+    /// Holds back the server's output, including what is already on its way.
+    pub(crate) fn hold_output(&self) -> Undo {
+        lock(&self.0).pipes[TO_CLIENT].holds += 1;
+
+        let connection = self.0.clone();
+        Undo::new(move || {
+            let pipe = &mut lock(&connection).pipes[TO_CLIENT];
+            pipe.holds -= 1;
+            pipe.wake();
+        })
     }
 }
 
@@ -399,6 +441,10 @@ pub(crate) struct SimSocket {
 impl SimSocket {
     fn new(tcp: TcpStream, connection: Arc<Mutex<Connection>>, inbound: usize) -> SimSocket {
         SimSocket { tcp, connection, inbound, stall: None, sending: None, on_first_read: None }
+    }
+
+    pub(crate) fn control(&self) -> Control {
+        Control(self.connection.clone())
     }
 
     /// The index of the pipe that this end writes.
@@ -484,6 +530,9 @@ impl AsyncRead for SimSocket {
         }
         let pipe = &mut connection.pipes[this.inbound];
         pipe.reader = Some(cx.waker().clone());
+        if pipe.holds > 0 {
+            return Poll::Pending;
+        }
         if pipe.unread == 0 {
             // Returning without filling the buffer signals EOF.
             return if pipe.is_shut_down { Poll::Ready(Ok(())) } else { Poll::Pending };
@@ -509,7 +558,7 @@ impl AsyncRead for SimSocket {
     }
 }
 
-impl detcd_net::Socket for SimSocket {}
+impl Socket for SimSocket {}
 
 impl AsyncWrite for SimSocket {
     /// Writes as many bytes as fit into the simulated socket buffer.
@@ -615,7 +664,8 @@ impl Listen for SimListener {
             let connection = lock(&self.backlog).pop_front().expect("connection should be queued");
             let tap = lock(&connection).tap.take();
             let socket = SimSocket::new(tcp, connection, TO_SERVER);
-            let mut opened = Opened { socket: Box::new(socket), is_secure: false, names: None };
+            let socket = intercepted(socket, from.ip());
+            let mut opened = Opened { socket, is_secure: false, names: None };
             if let Some(tap) = tap {
                 opened.socket = tap(opened.socket);
             }

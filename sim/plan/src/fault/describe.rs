@@ -6,12 +6,14 @@ use detcd_timeline::format_duration;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+const TARGET_FIELDS: [&str; 3] = ["target", "from", "to"];
+
 /// The members that a fault hits, sorted. `resolve` turns a target, such as the leader, into a
 /// member. An empty list means all members.
 pub fn affected_members(fault: &Fault, resolve: impl Fn(Target) -> usize) -> Vec<usize> {
     let fields = fields(fault);
     let mut members = Vec::new();
-    for name in ["target", "from", "to"] {
+    for name in TARGET_FIELDS {
         if let Some(target) = parse_field(&fields, name) {
             members.push(resolve(target));
         }
@@ -27,13 +29,17 @@ pub fn affected_members(fault: &Fault, resolve: impl Fn(Target) -> usize) -> Vec
 
 /// Whether one of the fault's targets is [`Target::Trigger`].
 pub(crate) fn targets_trigger(fault: &Fault) -> bool {
-    fields(fault).iter().any(|(_, value)| value == "trigger")
+    fields(fault).iter().any(|(name, value)| is_trigger(name, value))
+}
+
+fn is_trigger(name: &str, value: &Value) -> bool {
+    TARGET_FIELDS.contains(&name) && value == "trigger"
 }
 
 /// A copy of the fault in which `member` replaces every [`Target::Trigger`].
 pub fn with_trigger(fault: &Fault, member: usize) -> Fault {
     let mut fields = fields(fault);
-    for (_, value) in fields.iter_mut().filter(|(_, value)| value == "trigger") {
+    for (_, value) in fields.iter_mut().filter(|(name, value)| is_trigger(name, value)) {
         *value = serde_json::json!({ "member": member });
     }
     serde_json::from_value(fields.into_iter().collect()).expect("member should be a valid target")
@@ -51,6 +57,9 @@ pub fn describe(fault: &Fault, members: &[usize]) -> String {
     if !members.is_empty() && links.is_empty() {
         text += &format!(" {}", names(members));
     }
+    if let Some(instance) = parse_field::<String>(&fields, "instance") {
+        text += &format!(" {instance}");
+    }
 
     for (name, value) in &fields {
         if let Some(detail) = describe_field(name, value) {
@@ -64,7 +73,9 @@ pub fn describe(fault: &Fault, members: &[usize]) -> String {
 fn describe_field(name: &str, value: &Value) -> Option<String> {
     match (name, value) {
         // `describe` has already named the class, and the members or links.
-        ("fault" | "target" | "from" | "to" | "links" | "shape", _) => None,
+        ("fault" | "target" | "from" | "to" | "links" | "shape" | "instance", _) => None,
+        ("rpc", Value::String(any)) if any == "any" => Some("at an RPC".to_string()),
+        ("rpc", Value::String(kind)) => Some(format!("at a {kind}")),
         (_, Value::Number(number)) if name.ends_with("_ms") => {
             let ms = number.as_i64().unwrap_or_default();
             if ms == 0 {

@@ -49,6 +49,7 @@ impl Fault {
             | Fault::ResetLinks { .. }
             | Fault::Flap { .. }
             | Fault::CutClients { .. }
+            | Fault::PartitionInstance(_)
             | Fault::Lag { .. }
             | Fault::StaleLeader { .. }
             | Fault::LateResponses { .. }
@@ -62,13 +63,22 @@ impl Fault {
             | Fault::FlipInTransit { .. }
             | Fault::AcceptError { .. }
             | Fault::AddressReuse { .. }
+            | Fault::DelayRequest(_)
+            | Fault::DelayResponse(_)
+            | Fault::LoseResponse(_)
+            | Fault::BreakWatch(_)
+            | Fault::WithholdRenewals(_)
+            | Fault::LagMember { .. }
             | Fault::WrongToken { .. } => FaultKind::Network,
             Fault::Kill { .. }
+            | Fault::KillInstance(_)
             | Fault::PowerCut { .. }
             | Fault::PowerCutAll { .. }
             | Fault::RollingRestart { .. }
             | Fault::CrashAtDiskOperation { .. } => FaultKind::Crash,
-            Fault::Pause { .. } | Fault::Freeze { .. } => FaultKind::Pause,
+            Fault::Pause { .. } | Fault::Freeze { .. } | Fault::PauseInstance(_) => {
+                FaultKind::Pause
+            }
             Fault::SlowSteps { .. } => FaultKind::SlowSteps,
             Fault::FsyncStall { .. }
             | Fault::FsyncSlow { .. }
@@ -99,9 +109,10 @@ impl Fault {
             | Fault::UpdateMember { .. }
             | Fault::RemoveMember { .. }
             | Fault::ReplaceMember { .. } => FaultKind::Membership,
-            Fault::Terminate { .. } | Fault::Upgrade { .. } | Fault::TransferLeader { .. } => {
-                FaultKind::Operation
-            }
+            Fault::Terminate { .. }
+            | Fault::Upgrade { .. }
+            | Fault::TransferLeader { .. }
+            | Fault::Compact {} => FaultKind::Operation,
             Fault::Burst { .. } | Fault::Greedy { .. } => FaultKind::Overload,
         }
     }

@@ -13,7 +13,7 @@ use std::str::FromStr;
 use std::sync::LazyLock;
 
 /// The names that choose all classes of a kind, each followed by its other spellings.
-const GROUPS: [(FaultKind, &[&str]); 11] = [
+pub(crate) const GROUPS: [(FaultKind, &[&str]); 11] = [
     (FaultKind::Partition, &["partitions", "partition"]),
     (FaultKind::Crash, &["crashes", "crash"]),
     (FaultKind::SlowDisk, &["slow-fsync"]),
