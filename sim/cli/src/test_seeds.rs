@@ -1,7 +1,7 @@
 //! Selects the seeds for `cargo test`, with overrides from madsim's environment variables.
 
 use crate::sweep::Plans;
-use sim_report::seeds::{InvalidVariable, number, requested};
+use sim_report::seeds::{self, InvalidVariable, requested};
 use sim_report::sweep::Sweep;
 
 /// The number of seeds that `cargo test` runs, from 0 on.
@@ -15,10 +15,10 @@ pub(crate) fn sweep(
     jobs: usize,
 ) -> Result<Sweep<'static>, InvalidVariable> {
     let (first, count) = requested(variable)?;
-    let threads = number(variable, "MADSIM_TEST_JOBS", 0..=4_096)?;
+    let threads = seeds::jobs(variable)?;
 
     let default_count = if first.is_some() { 1 } else { DEFAULT_COUNT };
-    let jobs = if jobs > 0 { jobs } else { threads.unwrap_or(0) as usize };
+    let jobs = if jobs > 0 { jobs } else { threads };
     let count = count.unwrap_or(default_count);
     Ok(Sweep::new(first.unwrap_or(0), Some(count), jobs, Plans::default().subject()))
 }

@@ -19,6 +19,11 @@ pub fn requested(
     Ok((first, count))
 }
 
+/// The number of threads, or 0 for one on each core.
+pub fn jobs(variable: &dyn Fn(&str) -> Option<String>) -> Result<usize, InvalidVariable> {
+    Ok(number(variable, "MADSIM_TEST_JOBS", 0..=4_096)?.unwrap_or(0) as usize)
+}
+
 /// The value of a variable; `None` if it is not set, or empty.
 pub fn number(
     variable: &dyn Fn(&str) -> Option<String>,

@@ -61,10 +61,6 @@ impl Cluster {
 
         let machine = AppMachine::launch(&self.sim, name, main);
         self.apps.borrow_mut().push(machine.clone());
-        self.app(machine)
-    }
-
-    pub(crate) fn app(&self, machine: Arc<AppMachine>) -> App {
         App { cluster: self.clone(), machine, crashes: Rc::default() }
     }
 

@@ -10,7 +10,8 @@ use sim_cluster::members::cluster::Cluster as SimCluster;
 use sim_faults::ongoing::Faults;
 use sim_machine::random::SimRng;
 use sim_plan::fault::trigger::TriggerEvent;
-use std::cell::{Cell, RefCell};
+use sim_report::scenario::FaultSelection;
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, Location};
@@ -33,6 +34,8 @@ pub struct Cluster {
     /// The client machines, by name.
     machines: Rc<RefCell<BTreeMap<String, Rc<Machine>>>>,
     pub(crate) apps: Rc<RefCell<Vec<Arc<AppMachine>>>>,
+    /// Which of the random faults to inject. Unset if the script is not that of a test.
+    pub(crate) fault_selection: Rc<OnceCell<Arc<FaultSelection>>>,
     tasks: Rc<RefCell<Vec<AbortHandle>>>,
     spawned: Rc<RefCell<Vec<Spawned>>>,
     /// The number of random number generators that the script has created.
@@ -52,6 +55,7 @@ impl Cluster {
             faults: Rc::new(Faults::new(sim.clone())),
             machines: Rc::default(),
             apps: Rc::default(),
+            fault_selection: Rc::default(),
             tasks: Rc::default(),
             spawned: Rc::default(),
             rng_count: Rc::default(),

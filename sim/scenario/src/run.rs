@@ -13,8 +13,10 @@ use sim_cluster::probes::{bounds, values};
 use sim_cluster::runtime;
 use sim_cluster::supervisor;
 use sim_faults::corruption::repairs;
+use sim_machine::time::SECOND;
 use sim_plan::Plan;
 use sim_report::isolation::take_panic;
+use sim_report::watchdog;
 use std::cell::OnceCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -73,10 +75,14 @@ async fn simulate(plan: &Plan, event_log: &SharedEventLog, script: &Script<'_>) 
     outcome
 }
 
-/// Makes the runtime forget finished tasks, which it keeps otherwise.
+/// Makes the runtime forget finished tasks, which it keeps otherwise. With an application, also
+/// tells the watchdog that time passes.
 async fn prune(cluster: SimCluster) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         cluster.prune();
+        if cluster.event_log().lock().has_application {
+            watchdog::beat(cluster.event_log().now() / SECOND);
+        }
     }
 }

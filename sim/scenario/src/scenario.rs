@@ -6,10 +6,14 @@ use crate::run::{Script, run};
 use crate::script;
 use crate::time::timeout;
 use futures::FutureExt;
+use sim_cluster::members::restore::start_from_backup;
 use sim_cluster::owned::Undo;
 use sim_plan::Plan;
 use sim_plan::options::Options;
 use sim_plan::script::DURATION_MAX;
+use sim_report::scenario::run_test;
+use std::panic::Location;
+use std::path::Path;
 
 /// The configuration of a scenario. The default is three members and no background load.
 ///
@@ -19,6 +23,7 @@ use sim_plan::script::DURATION_MAX;
 pub struct Scenario {
     plan: Plan,
     member_flags: Vec<(Member, String, String)>,
+    backup: Option<Vec<u8>>,
 }
 
 impl Default for Scenario {
@@ -30,7 +35,7 @@ impl Default for Scenario {
 impl Scenario {
     /// Creates the default configuration.
     pub fn new() -> Scenario {
-        Scenario { plan: Plan::scripted(), member_flags: Vec::new() }
+        Scenario { plan: Plan::scripted(), member_flags: Vec::new(), backup: None }
     }
 
     /// Sets the number of initial members. They are numbered from 0.
@@ -77,6 +82,20 @@ impl Scenario {
         self
     }
 
+    /// Starts the members with the data of a file from `etcdctl snapshot save`. The checkers do not
+    /// know that data, so they check only the members, and no responses.
+    ///
+    /// # Panics
+    /// If the file cannot be read. An invalid backup fails the run.
+    #[track_caller]
+    pub fn backup(mut self, path: impl AsRef<Path>) -> Scenario {
+        match std::fs::read(&path) {
+            Ok(backup) => self.backup = Some(backup),
+            Err(error) => panic!("cannot read the backup {}: {error}", path.as_ref().display()),
+        }
+        self
+    }
+
     /// Edits the `options` and `workload` of the underlying plan, for settings that have no flag:
     /// `.configure(|plan| plan.workload.lease_clients = 2)`.
     pub fn configure(mut self, edit: impl FnOnce(&mut Plan)) -> Scenario {
@@ -88,7 +107,8 @@ impl Scenario {
     /// all faults, requires the cluster to recover, and checks the history.
     ///
     /// The run uses seed 0. `MADSIM_TEST_SEED` selects another seed, and `MADSIM_TEST_NUM` runs
-    /// that many consecutive seeds. A script may take up to two simulated hours.
+    /// that many consecutive seeds, concurrently on all cores or on `MADSIM_TEST_JOBS` threads. A
+    /// script may take up to two simulated hours.
     ///
     /// # Panics
     /// If the script panics or a checker finds a violation. The message includes the seed, the
@@ -109,9 +129,14 @@ impl Scenario {
         }
         self.plan.member_options = member_options;
 
-        let result = sim_report::scenario::run_test(&self.plan, &|plan, keep_trace| {
-            run(plan, keep_trace, &|cluster| execute(cluster, body).boxed_local())
-        });
+        let backup = self.backup.as_deref();
+        let result =
+            run_test(Location::caller().file(), &self.plan, &|plan, keep_trace, faults| {
+                run(plan, keep_trace, &|cluster| {
+                    cluster.fault_selection.get_or_init(|| faults.clone());
+                    execute(cluster, backup, body).boxed_local()
+                })
+            });
         if let Err(failure) = result {
             panic!("{failure:#}");
         }
@@ -132,8 +157,13 @@ impl Scenario {
 }
 
 /// Runs the script once, between startup and the final recovery.
-async fn execute(cluster: Cluster, body: &Script<'_>) {
+async fn execute(cluster: Cluster, backup: Option<&[u8]>, body: &Script<'_>) {
     let sim = &cluster.sim;
+    if let Some(backup) = backup
+        && let Err(error) = start_from_backup(sim, backup).await
+    {
+        panic!("invalid backup: {error}");
+    }
 
     // Created before the background load, so that it is `c0` in every trace.
     cluster.machine(DEFAULT_MACHINE);

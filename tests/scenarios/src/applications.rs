@@ -11,19 +11,19 @@ use tonic::Status;
 use tower::ServiceExt;
 
 /// Adapts the channel to detcd's own generated clients.
-fn connect(channel: Channel) -> detcd_proto::Channel {
+pub(crate) fn connect(channel: Channel) -> detcd_proto::Channel {
     detcd_proto::Channel::Wire(Arc::new(move |request| {
         let response = channel.clone().oneshot(request);
         Box::pin(async move { response.await.map_err(Status::from_error) })
     }))
 }
 
-async fn call<R: Rpc>(channel: &Channel, request: R) -> Result<R::Response, Status> {
+pub(crate) async fn call<R: Rpc>(channel: &Channel, request: R) -> Result<R::Response, Status> {
     let request = tonic::Request::new(request.into_request());
     calls::send(connect(channel.clone()), request).await.map(R::from_response)
 }
 
-fn put(key: &'static str) -> pb::PutRequest {
+pub(crate) fn put(key: &'static str) -> pb::PutRequest {
     pb::PutRequest { key: key.into(), value: "v".into(), ..Default::default() }
 }
 
@@ -53,7 +53,7 @@ async fn makes_progress(puts: &impl Fn() -> u64) -> bool {
 }
 
 #[test]
-fn channel_fails_over_when_a_member_crashes() {
+fn application_makes_progress_while_a_member_is_down() {
     Scenario::new().run(async |cluster| {
         let (_app, puts) = start_writer(&cluster, "writer");
         for member in cluster.members() {
@@ -210,4 +210,40 @@ fn random_faults_pass_all_checkers_without_an_application() {
         cluster.random_faults(secs(60)).await;
         assert!(cluster.internals().event_log().lock().totals.faults >= 4);
     });
+}
+
+#[test]
+#[should_panic(expected = "job's last error (of 3), at ")]
+fn verdict_quotes_the_last_error_of_an_application() {
+    Scenario::new().run(async |cluster| {
+        cluster.start_app("job", async |_| Err::<(), _>("no such setting"));
+        eventually(millis(2_500), async || false).await;
+    });
+}
+
+#[test]
+fn scenario_starts_from_a_backup() {
+    let saved = std::sync::Mutex::new(Vec::new());
+    Scenario::new().members(1).run(async |cluster| {
+        cluster.client(0).put("k", "saved").await.unwrap();
+        *saved.lock().unwrap() = cluster.client(0).save_snapshot().await.unwrap().bytes().to_vec();
+    });
+    let path = std::env::temp_dir().join(format!("detcd-backup-{}.db", std::process::id()));
+    std::fs::write(&path, &*saved.lock().unwrap()).unwrap();
+    let scenario = Scenario::new().backup(&path);
+    std::fs::remove_file(&path).unwrap();
+
+    scenario.run(async |cluster| {
+        cluster.random_faults(secs(10)).await;
+        cluster.heal().await;
+        for member in cluster.members() {
+            assert_eq!(cluster.client(member).get("k").await.unwrap(), "saved");
+        }
+    });
+}
+
+#[test]
+#[should_panic(expected = "invalid backup")]
+fn invalid_backup_is_rejected() {
+    Scenario::new().backup("Cargo.toml").run(async |_| {});
 }

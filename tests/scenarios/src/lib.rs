@@ -20,6 +20,7 @@ mod feature_versions;
 mod firewalls;
 mod guide;
 mod hung_disks;
+mod instance_faults;
 mod leader_transfer;
 mod leader_transfer_rules;
 mod leases;

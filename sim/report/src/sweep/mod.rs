@@ -19,6 +19,7 @@ pub use shard::Shard;
 
 use crate::threads;
 use anyhow::Result;
+use detcd_env::escape::printable;
 use detcd_env::locks::Mutex;
 use progress::Progress;
 use record::Record;
@@ -60,7 +61,7 @@ pub struct Sweep<'a> {
     pub shard: Shard,
     /// Results are appended to this file, and the seeds that it already has are skipped.
     pub report_file: Option<PathBuf>,
-    /// The name of the test. The progress shows it instead of the coverage of the server.
+    /// The name of the `#[test]` function, if the sweep is part of one.
     pub test_name: Option<String>,
 }
 
@@ -125,8 +126,15 @@ impl<'a> Sweep<'a> {
             let seed = record.seed;
             report.add(record)?;
             progress.finished_seeds += 1;
-            if report.failures.contains_key(&seed) {
-                progress.println(&report.failure(seed));
+            match report.failures.get(&seed) {
+                // A test ends with its own report, which has the command for one failure.
+                Some(violation) if self.test_name.is_some() => {
+                    let text = violation.to_string();
+                    let text = printable(text.lines().next().unwrap_or_default());
+                    progress.println(&format!("seed {seed} failed: {text}"));
+                }
+                Some(_) => progress.println(&report.failure(seed)),
+                None => {}
             }
         }
 
