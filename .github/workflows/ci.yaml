@@ -61,6 +61,7 @@ jobs:
           - operations
           - tutorials
           - simulator
+          - services
           - properties
           - memory-safety
           - fuzz

@@ -155,6 +155,7 @@ const MADSIM_BUDGET: &[(&str, usize)] = &[
     ("examples/election/tests/channel.rs", 1),
     ("examples/election/tests/failover.rs", 2),
     ("examples/election/tests/simulation.rs", 1),
+    ("examples/work-queue/tests/simulation.rs", 1),
 ];
 
 /// Length limits count only code, not blank lines or comments.

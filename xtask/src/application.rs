@@ -1,5 +1,4 @@
-//! Tests `examples/election` as a user's crate: outside the workspace, with a fresh lockfile, and
-//! with the simulator from a git URL.
+//! Tests the example services, which are not part of the workspace.
 
 use crate::Result;
 use crate::tools::{self, work};
@@ -7,6 +6,8 @@ use xshell::{Shell, cmd};
 
 const PATH_DEPENDENCY: &str = r#"path = "../../sim/scenario""#;
 
+/// Tests `examples/election` as a user's crate: with a fresh lockfile, and with the simulator from
+/// a git URL. For these few seeds, the tutorial's optimized build would not pay off.
 pub(crate) fn run(sh: &Shell) -> Result {
     tools::conda(sh, "protoc", "libprotobuf");
     cmd!(sh, "cargo fmt --manifest-path=examples/election/Cargo.toml -- --check").run()?;
@@ -29,7 +30,8 @@ pub(crate) fn run(sh: &Shell) -> Result {
 
     let _flags = sh.push_env("RUSTFLAGS", "--cfg madsim");
     let _target = sh.push_env("CARGO_TARGET_DIR", user_crate.join("target"));
-    let test = || cmd!(sh, "cargo test").env("MADSIM_TEST_NUM", "20");
+    let _shrinking = sh.push_env("DETCD_SCENARIO_SHRINK_SECONDS", "20");
+    let test = || cmd!(sh, "cargo test").env("MADSIM_TEST_NUM", "6");
     test().args(["--", "--skip", "buggy"]).run()?;
 
     // The buggy version must fail, and the report's command must repeat that failure.
@@ -50,4 +52,29 @@ pub(crate) fn run(sh: &Shell) -> Result {
         return Err(format!("{} is misplaced, or lacks the application", timeline.display()).into());
     }
     Ok(cmd!(sh, "cargo clippy --all-targets -- -D warnings").run()?)
+}
+
+/// Checks that service tests are sharp, raise no false alarm, and fail as in production.
+pub(crate) fn services(sh: &Shell) -> Result {
+    tools::conda(sh, "protoc", "libprotobuf");
+    cmd!(sh, "cargo build --bin detcd").run()?;
+    let server = sh.current_dir().join("target/debug/detcd");
+
+    let _target = sh.push_env("CARGO_TARGET_DIR", work("services"));
+    let election = "--manifest-path=examples/election/Cargo.toml";
+    cmd!(sh, "cargo test {election} --test failover -- --ignored").env("SERVER", server).run()?;
+
+    let _flags = sh.push_env("RUSTFLAGS", "--cfg madsim");
+    let queue = "--manifest-path=examples/work-queue/Cargo.toml";
+    for (manifest, filter, seeds) in [
+        (election, "simulated_channel", "20"),
+        (election, "fixed_election", "200"),
+        (queue, "bug_", "20"),
+        (queue, "correct_version", "200"),
+    ] {
+        let test = cmd!(sh, "cargo test {manifest} --profile sim {filter}");
+        test.env("MADSIM_TEST_NUM", seeds).run()?;
+    }
+    cmd!(sh, "cargo fmt {queue} -- --check").run()?;
+    Ok(cmd!(sh, "cargo clippy {queue} --all-targets -- -D warnings").run()?)
 }

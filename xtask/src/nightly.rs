@@ -5,7 +5,9 @@
 use crate::runner::{Stage, stage};
 use crate::selection::{external, ignored};
 use crate::tools::{self, require, require_binaries, work};
-use crate::{Result, advisories, cross, fuzz, kubernetes, last_release, published, release, vm};
+use crate::{
+    Result, advisories, application, cross, fuzz, kubernetes, last_release, published, release, vm,
+};
 use std::time::{SystemTime, UNIX_EPOCH};
 use xshell::{Shell, cmd};
 
@@ -15,6 +17,7 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     stage("operations", 90, operations),
     stage("tutorials", 60, tutorials),
     stage("simulator", 120, simulator),
+    stage("services", 60, application::services),
     stage("properties", 60, properties),
     stage("memory-safety", 30, memory_safety),
     stage("fuzz", 75, fuzz::run),
