@@ -1,23 +1,13 @@
 //! Finds the RPCs in the bytes of a client connection, for HTTP/2 and HTTP/1. It reads only frame
 //! headers and paths, and passes on unchanged whatever it does not understand.
 
+use super::frames::{self, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM};
 use bytes::{Buf, Bytes, BytesMut};
 use detcd_net::http2::PREFACE;
 use sim_plan::fault::instance::Rpc;
 use std::collections::BTreeMap;
 
-// From RFC 9113.
 const HEADER_BYTES: usize = 9;
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const RST_STREAM: u8 = 3;
-const CONTINUATION: u8 = 9;
-const END_STREAM: u8 = 1;
-const END_HEADERS: u8 = 4;
-const PADDED: u8 = 8;
-const PRIORITY: u8 = 0x20;
-const PRIORITY_BYTES: usize = 5;
-
 /// The server rejects longer frames and header blocks, so there is no point in waiting for them.
 const PIECE_BYTES_MAX: usize = 1 << 20;
 /// The stream ID that stands for the current request of an HTTP/1 connection.
@@ -199,7 +189,8 @@ impl Traffic {
     /// share the HPACK table.
     fn next_headers(&mut self, first: Header) -> Option<Piece> {
         let mut end = HEADER_BYTES + first.length;
-        let Some(fragment) = fragment(first, self.input.get(HEADER_BYTES..end)?) else {
+        let payload = self.input.get(HEADER_BYTES..end)?;
+        let Some(fragment) = frames::content(first.kind, first.flags, payload) else {
             return self.give_up();
         };
 
@@ -235,13 +226,4 @@ impl Traffic {
         self.streams.clear();
         self.next_piece()
     }
-}
-
-/// The payload of a HEADERS frame without its padding and priority; `None` if it is malformed.
-fn fragment(header: Header, mut payload: &[u8]) -> Option<&[u8]> {
-    if header.flags & PADDED != 0 {
-        let (padding, rest) = payload.split_first()?;
-        payload = &rest[..rest.len().checked_sub(usize::from(*padding))?];
-    }
-    payload.get(if header.flags & PRIORITY != 0 { PRIORITY_BYTES } else { 0 }..)
 }

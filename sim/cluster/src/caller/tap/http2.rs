@@ -2,24 +2,13 @@
 
 use super::exchange::{Exchange, Headers};
 use super::source::{Side, Source, Undecodable};
+use crate::network::frames::{
+    self, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM,
+};
 use detcd_net::http2::Frame;
 use loona_hpack::Decoder;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-// Frame types.
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const RST_STREAM: u8 = 3;
-const CONTINUATION: u8 = 9;
-
-// Frame flags.
-const END_STREAM: u8 = 0x1;
-const END_HEADERS: u8 = 0x4;
-const PADDED: u8 = 0x8;
-const PRIORITY: u8 = 0x20;
-
-const PRIORITY_BYTES: usize = 5;
 
 pub(super) struct Http2 {
     source: Arc<Source>,
@@ -106,15 +95,6 @@ impl Http2 {
     }
 }
 
-/// The payload of a DATA or HEADERS frame, without padding and priority.
 fn content<'a>(frame: &Frame<'a>) -> Option<&'a [u8]> {
-    let mut content = frame.payload;
-    if frame.has(PADDED) {
-        let (padding, rest) = content.split_first()?;
-        content = &rest[..rest.len().checked_sub(usize::from(*padding))?];
-    }
-    if frame.kind == HEADERS && frame.has(PRIORITY) {
-        content = content.get(PRIORITY_BYTES..)?;
-    }
-    Some(content)
+    frames::content(frame.kind, frame.flags, frame.payload)
 }
