@@ -1,4 +1,4 @@
-//! The faults of a served cluster. They run as in a plan, but its user can end them at any time.
+//! Faults that run as in a plan, but that a script or the user of a served cluster can end early.
 
 use crate::{ms, schedule};
 use futures::FutureExt;

@@ -1,7 +1,6 @@
 //! The faults of a script. Unlike those of a plan, most last until the script ends them.
 
-mod sequence;
-
+use crate::controlled::ControlledFaults;
 use crate::{Effect, partitions, schedule};
 use futures::FutureExt;
 use madsim::task::NodeId;
@@ -63,10 +62,7 @@ impl Faults {
     /// If its end would also undo an ongoing fault.
     #[track_caller]
     pub fn inject(&self, fault: Fault) {
-        let members = self.members_of(&fault);
-        let conflicts =
-            self.ongoing.borrow().values().any(|it| it.shares_setting(&fault, &members));
-        assert!(!conflicts, "{OVERLAP}");
+        assert!(!self.conflicts(&fault), "{OVERLAP}");
 
         let cluster = self.cluster.clone();
         let number = cluster.add_scripted_fault(&fault);
@@ -77,6 +73,23 @@ impl Faults {
         if (&mut task).now_or_never().is_none() {
             self.timed.borrow_mut().push(AbortOnDrop(tokio::spawn(task)));
         }
+    }
+
+    /// Starts each of the sorted `actions` at its `at_ms` from now, and ends the unfinished ones
+    /// after `time`. It skips those whose end would undo an ongoing fault.
+    pub async fn run(&self, actions: Vec<Action>, time: Duration) {
+        let end = timer::sleep(time);
+        let actions = actions.into_iter().filter(|action| !self.conflicts(&action.fault));
+
+        let faults = ControlledFaults::new(self.cluster.clone());
+        faults.schedule(actions, /* held_from */ None).await;
+        end.await;
+        faults.end_scheduled().await;
+    }
+
+    fn conflicts(&self, fault: &Fault) -> bool {
+        let members = self.members_of(fault);
+        self.ongoing.borrow().values().any(|it| it.shares_setting(fault, &members))
     }
 
     /// Starts a fault, ignoring its duration, and returns its number for [`end`](Self::end).

@@ -85,19 +85,7 @@ pub(crate) async fn execute(
         cluster.event_log().line(format_args!("m{member} sets a fault off: {event:?}"));
         cluster.event_log().reach("event-triggered fault");
     }
-    if let Ok(hit) = instances::aim(&cluster, &mut action.fault).await {
-        inject_in_turn(cluster, number, action, overrides, hit).await;
-    }
-}
-
-/// Injects a fault once no other one controls the same setting.
-pub(crate) async fn inject_in_turn(
-    cluster: Cluster,
-    number: usize,
-    action: Action,
-    overrides: Overrides,
-    hit: Option<Hit>,
-) {
+    let Ok(hit) = instances::aim(&cluster, &mut action.fault).await else { return };
     if !overrides_setting(&action.fault) {
         return inject(cluster, number, action, hit).await;
     }

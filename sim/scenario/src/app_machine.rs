@@ -31,10 +31,10 @@ const RESTART_DELAY: Duration = secs(1);
 /// A gRPC channel to the cluster, for a client built on tonic 0.14. With the `etcd-client` crate
 /// and its `raw-channel` feature, pass it to `Client::from_channel` as `Channel::Custom(channel)`.
 ///
-/// It behaves like the channel of `etcd_client::Client::connect` with default options. Each RPC goes
-/// to a random member, and fails if that member refuses connections. It retries nothing. A stream
-/// stays on its member, and fails when that connection breaks. It sends no keepalive pings and sets
-/// no timeout, so an RPC to a paused or partitioned member hangs until the fault ends.
+/// It behaves like the channel of `etcd_client::Client::connect` with default options. Each RPC
+/// goes to a random member, and fails if that member refuses connections. It retries nothing. A
+/// stream stays on its member, and fails when that connection breaks. It sends no keepalive pings
+/// and sets no timeout, so an RPC to a paused or partitioned member hangs until the fault ends.
 pub type Channel = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, BoxError>;
 
 /// The entry point of an application. Its error is already formatted.

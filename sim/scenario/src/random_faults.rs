@@ -28,6 +28,6 @@ impl Cluster {
         if let Some(selection) = self.fault_selection.get() {
             actions.retain(|action| selection.offer(now + action.at_ms * MILLISECOND));
         }
-        self.faults.run(actions.into_iter(), time).await;
+        self.faults.run(actions, time).await;
     }
 }

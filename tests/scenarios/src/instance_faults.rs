@@ -1,33 +1,28 @@
 //! The faults that aim at a user's service. Each must hit what it names, and nothing else.
 
 use crate::applications::{call, connect, put};
+use detcd_proto::etcdserverpb::lease_client::LeaseClient;
 use detcd_proto::etcdserverpb::watch_client::WatchClient;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
-use futures::{StreamExt, stream};
+use futures::channel::mpsc;
+use futures::{FutureExt, StreamExt, stream};
 use sim_scenario::*;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
-use tonic::Status;
 
 /// Runs `main` as an application under `faults`, until it has finished.
-async fn run_under<F>(cluster: &Cluster, faults: &[Fault], main: fn(Channel) -> F)
-where
-    F: Future<Output = ()> + 'static,
-{
-    let finished = Arc::new(Notify::new());
-    let notify = finished.clone();
+async fn run_under<F: Future<Output = ()> + 'static>(
+    cluster: &Cluster,
+    faults: &[Fault],
+    main: impl Fn(Channel) -> F + Send + Sync + 'static,
+) {
+    let (finished, mut finishes) = mpsc::unbounded();
     cluster.start_app("app", move |channel| {
-        let notify = notify.clone();
-        async move {
-            main(channel).await;
-            notify.notify_one();
-            Ok::<_, Status>(())
-        }
+        let finished = finished.clone();
+        main(channel).map(move |()| finished.unbounded_send(()))
     });
 
     faults.iter().for_each(|fault| cluster.inject(fault.clone()));
-    timeout(secs(30), finished.notified()).await.expect("the application should finish");
+    timeout(secs(30), finishes.next()).await.expect("the application should finish");
 }
 
 fn at(rpc: Rpc, for_ms: u64) -> InstanceFault {
@@ -105,9 +100,11 @@ fn lease_expires_while_its_renewals_are_withheld_and_writes_work() {
             call(&channel, pb::LeaseGrantRequest { id: 7, ttl: 9 }).await.unwrap();
             call(&channel, put("k")).await.unwrap();
 
-            let renewal = call(&channel, pb::LeaseKeepAliveRequest { id: 7 });
-            let (renewal, write) = join(renewal, duration(call(&channel, put("k")))).await;
-            assert_eq!((renewal.unwrap().ttl, write < secs(1)), (0, true));
+            let requests = stream::iter([pb::LeaseKeepAliveRequest { id: 7 }]);
+            let mut leases = LeaseClient::new(connect(channel.clone()));
+            let mut renewals = leases.lease_keep_alive(requests).await.unwrap().into_inner();
+            assert!(duration(call(&channel, put("k"))).await < secs(1));
+            assert_eq!(renewals.message().await.unwrap().unwrap().ttl, 0);
         })
         .await;
     });

@@ -122,8 +122,8 @@ fn run_seed(seed: u64, plans: Plans, options: &TraceOptions) -> Result<()> {
     Ok(outcome.check()?)
 }
 
-/// Runs a sweep of `plans` and prints its summary. If seeds have failed, it shrinks the lowest one, and
-/// returns an error.
+/// Runs a sweep of `plans` and prints its summary. If seeds have failed, it shrinks the lowest one,
+/// and returns an error.
 pub(super) fn run_sweep(sweep: &Sweep<'static>, plans: Plans, args: &SweepArgs) -> Result<Report> {
     let signals = DeferredSignals::new();
     let report = sweep.run(&|| signals.is_pending())?;
