@@ -97,7 +97,7 @@ jobs:
           go-version: "1.27"
       - run: >-
           apt-get update && apt-get install -y
-          btrfs-progs buildah chromium debootstrap e2fsprogs iproute2 kmod maven
+          btrfs-progs buildah chromium debootstrap e2fsprogs help2man iproute2 kmod maven
           musl-tools nbdkit nftables qemu-system-x86 qemu-user strace systemd valgrind xfsprogs
       # Debian's Maven is too old for tests/external/java, so it only fetches a newer one.
       - if: matrix.stage == 'clients'

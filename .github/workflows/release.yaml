@@ -36,7 +36,7 @@ jobs:
         with:
           fetch-depth: 0
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - run: sudo apt-get update && sudo apt-get install -y buildah musl-tools
+      - run: sudo apt-get update && sudo apt-get install -y buildah help2man musl-tools
       - uses: azure/setup-helm@v5
       - run: cargo xtask release --image "ghcr.io/${GITHUB_REPOSITORY,,}"
       - uses: actions/upload-artifact@v7

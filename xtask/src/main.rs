@@ -3,6 +3,7 @@
 mod advisories;
 mod application;
 mod cross;
+mod debian_docs;
 mod fuzz;
 mod kubernetes;
 mod last_release;
@@ -31,6 +32,7 @@ cargo xtask nightly [--list | STAGE...]  the slow checks, and those with many fo
   with --no-skips before the stages, a skipped stage or test is a failure
 cargo xtask release [--image NAME]       makes the files of a release in target/publish
 cargo xtask licenses                     collect the third-party license texts in target/licenses
+cargo xtask debian-docs DIR              generate the changelog, and man pages for DIR's binaries
 cargo xtask fixtures VERSION [DIR]       record format fixtures with this build, or DIR's binaries
 cargo xtask sweep [ARGUMENT...]          cargo sim run
 cargo xtask mutants [ARGUMENT...]        cargo sim mutants";
@@ -62,6 +64,7 @@ fn run(arguments: &[&str]) -> Result<ExitCode> {
         }
         ["run-release", rest @ ..] => Release::parse(&sh, rest)?.make(&sh)?,
         ["licenses"] => release::write_licenses(&sh)?,
+        ["debian-docs", binaries] => release::write_debian_docs(&sh, Path::new(binaries))?,
         ["fixtures", version] => record_fixtures(&sh, version, None)?,
         ["fixtures", version, binaries] => record_fixtures(&sh, version, Some(binaries))?,
         ["sweep", rest @ ..] => runner::forward(cmd!(sh, "cargo sim run {rest...}").into())?,

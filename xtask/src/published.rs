@@ -50,6 +50,8 @@ pub(crate) fn run(sh: &Shell) -> Result {
         cmd!(sh, "cmp {name}/{binary} {deb}/usr/bin/{binary}").run()?;
     }
 
+    check_debian_docs(sh, &deb)?;
+
     let notices = sh.read_file(format!("{name}/licenses/crates.txt"))?;
     for expected in ["\nrustls ", "(aws-lc/LICENSE)", "(mimalloc/LICENSE)", "\nmadsim "] {
         assert!(notices.contains(expected), "no license text for {expected}");
@@ -73,6 +75,20 @@ pub(crate) fn run(sh: &Shell) -> Result {
     assert!(sbom.contains("pkg:cargo/rustls@") && !sbom.contains("proptest"));
 
     Ok(cmd!(sh, "unshare {UNSHARE...} {xtask} {CHILD}").run()?)
+}
+
+/// Checks the man pages and the changelog of the package that is unpacked in `deb`.
+fn check_debian_docs(sh: &Shell, deb: &Path) -> Result {
+    for (file, expected) in [
+        ("man/man1/detcd.1.gz", "Path to the data directory"),
+        ("man/man1/detcdctl-options.1.gz", "list of member addresses"),
+        ("man/man1/detcdutl-snapshot-restore.1.gz", "detcdutl-snapshot-restore"),
+        ("doc/detcd/changelog.gz", VERSION),
+    ] {
+        let text = cmd!(sh, "zcat {deb}/usr/share/{file}").read()?;
+        assert!(text.contains(expected), "{file} lacks {expected}");
+    }
+    Ok(())
 }
 
 /// Publishes the image as the workflow does, but to a directory, and checks that the manifest lists

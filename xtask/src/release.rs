@@ -3,7 +3,7 @@
 //! The release workflow runs it on amd64 and arm64 and combines the results.
 
 use crate::tools::{cargo_deb, require, require_binaries};
-use crate::{Result, licenses};
+use crate::{Result, debian_docs, licenses};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{env, os};
@@ -76,9 +76,15 @@ pub(crate) fn write_licenses(sh: &Shell) -> Result {
     licenses::write(sh, &[&PACKAGES[..], &["--target", &target()]].concat())
 }
 
+/// Generates the Debian package's changelog, and man pages for the binaries in `built`.
+pub(crate) fn write_debian_docs(sh: &Shell, built: &Path) -> Result {
+    debian_docs::write(sh, built, &BINARIES, &debian_version(VERSION))
+}
+
 /// Packages the output of `build` and `write_licenses` for Debian.
-pub(crate) fn package(sh: &Shell, file: &Path) -> Result {
+pub(crate) fn package(sh: &Shell, built: &Path, file: &Path) -> Result {
     cargo_deb(sh);
+    write_debian_docs(sh, built)?;
     let pack = cmd!(sh, "cargo deb --package detcd --no-build --no-strip");
     let version = debian_version(VERSION);
     Ok(pack.args(["--target", &target(), "--deb-version", &version, "--output"]).arg(file).run()?)
@@ -105,7 +111,7 @@ impl<'a> Release<'a> {
             return Err("a version names one program: commit your changes first".into());
         }
 
-        require_binaries(&["buildah"]);
+        require_binaries(&["buildah", "help2man"]);
         require(cmd!(sh, "helm version --short"));
 
         let out = &self.out;
@@ -116,7 +122,7 @@ impl<'a> Release<'a> {
         sh.create_dir(out)?;
 
         self.archive(sh, &built, staging.path())?;
-        package(sh, &out.join(format!("detcd_{VERSION}_{}.deb", architecture())))?;
+        package(sh, &built, &out.join(format!("detcd_{VERSION}_{}.deb", architecture())))?;
         self.image(sh, &built, staging.path())?;
         self.chart(sh, staging.path())?;
         let sbom = format!("detcd-{VERSION}-linux-{}.cdx.json", architecture());

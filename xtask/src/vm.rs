@@ -13,11 +13,12 @@ pub(crate) fn run(sh: &Shell) -> Result {
     fetch_kernel(sh)?;
     require_binaries(&["nbdkit", "mkfs.xfs"]);
     sh.set_var("DETCD_DEBIAN", debian_root(sh)?);
-    sh.set_var("DETCD_PROGRAM", release::build(sh)?.join("detcd"));
+    let built = release::build(sh)?;
+    sh.set_var("DETCD_PROGRAM", built.join("detcd"));
 
     let package = work("new.deb");
     release::write_licenses(sh)?;
-    release::package(sh, &package)?;
+    release::package(sh, &built, &package)?;
     sh.set_var("DETCD_PACKAGE", package);
     sh.set_var("DETCD_OLD_PACKAGE", last_release::package(sh)?);
 
