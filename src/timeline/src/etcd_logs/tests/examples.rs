@@ -54,8 +54,10 @@ fn tutorial_shows_the_output_for_its_sample() {
     let (_, session) = tutorial.split_once("$ detcdutl timeline ").unwrap();
     let (sample, rest) = session.split_once('\n').unwrap();
     let (shown, _) = rest.split_once("```").unwrap();
+    let (start, end) = shown.split_once("...\n").unwrap();
 
-    assert_eq!(read(&root.join(sample)).unwrap(), shown);
+    let output = read(&root.join(sample)).unwrap();
+    assert!(output.starts_with(start) && output.ends_with(end), "{output}");
 }
 
 #[test]
