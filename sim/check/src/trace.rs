@@ -185,7 +185,10 @@ impl std::fmt::Display for Timestamp {
             left /= 10;
         }
 
-        assert_eq!(left, 0, "a run is shorter than 10,000 s");
+        // Only a served cluster runs for 10,000 s or more.
+        if left > 0 {
+            write!(f, "{left}")?;
+        }
         f.write_str(std::str::from_utf8(&text).expect("digits are ASCII"))
     }
 }
@@ -206,6 +209,7 @@ mod tests {
             assert_eq!(Timestamp(at).to_string(), expected);
         }
         assert_eq!(clock(1_500_000_000), "1.500000s");
+        assert_eq!(clock(100_001_000_000_000), "100001.000000s");
     }
 
     #[test]
