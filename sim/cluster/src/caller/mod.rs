@@ -7,6 +7,7 @@
 mod application;
 mod balancer;
 pub(crate) mod real_client;
+mod recorded_rpc;
 mod recording;
 pub mod tap;
 mod tonic_balancer;

@@ -1,16 +1,16 @@
 //! Splits the bodies of one HTTP request and its response into messages, in gRPC or in JSON.
 
-use super::rpc::TappedRpc;
-use super::source::{Side, Source, Undecodable};
+use super::source::{Side, Source};
+use crate::caller::recorded_rpc::{RecordedRpc, Undecodable, method_at};
 use crate::network::gateway::{PREFIX_BYTES, line_end, message_end, parse_response};
-use detcd_rpc::http::{DESCRIPTORS, rpc_paths};
+use detcd_rpc::http::rpc_paths;
 use flate2::read::GzDecoder;
 use hyper::HeaderMap;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MethodDescriptor};
 use serde_json::{Deserializer, Value};
 use std::io::Read;
 use std::sync::Arc;
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// A larger message is left undecoded. Members reject such requests by default.
 const INFLATED_BYTES_MAX: u64 = 64 << 20;
@@ -31,7 +31,7 @@ pub(super) struct Exchange {
     method: MethodDescriptor,
     is_json: bool,
     /// `None` after an undecodable message, because later responses may depend on it.
-    rpc: Option<TappedRpc>,
+    rpc: Option<RecordedRpc>,
     /// For each side, the start of its next message.
     buffers: [Vec<u8>; 2],
 }
@@ -59,7 +59,8 @@ impl Exchange {
         let token = token.or(headers.get(&format!("{prefix}authorization")));
         let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token).to_string());
 
-        let rpc = Some(TappedRpc::new(source.clone(), method.clone(), token));
+        let rpc =
+            Some(RecordedRpc::new(source.caller.clone(), source.member, method.clone(), token));
         Some(Exchange { source: source.clone(), method, is_json, rpc, buffers: Default::default() })
     }
 
@@ -68,19 +69,12 @@ impl Exchange {
         let pairs = ["grpc-status", "grpc-message"]
             .into_iter()
             .filter_map(|name| Some((name.parse().ok()?, headers.get(name)?.parse().ok()?)));
-        if let Some(status) = Status::from_header_map(&HeaderMap::from_iter(pairs))
-            && status.code() != Code::Ok
-            && let Some(rpc) = &mut self.rpc
-        {
-            rpc.fail(status);
+        if let Some(rpc) = &mut self.rpc {
+            rpc.check_status(&HeaderMap::from_iter(pairs));
         }
     }
 
     pub(super) fn data(&mut self, side: Side, bytes: &[u8]) {
-        if self.rpc.is_none() {
-            return;
-        }
-
         self.buffers[side as usize].extend_from_slice(bytes);
         while let Some(end) = self.message_end(side) {
             let message = Vec::from_iter(self.buffers[side as usize].drain(..end));
@@ -127,16 +121,18 @@ impl Exchange {
 
     fn record(&mut self, side: Side, bytes: &[u8]) {
         let decoded = self.decode(side, bytes);
-        let Some(rpc) = &mut self.rpc else { return };
-        let recorded = match (side, decoded) {
-            (_, None) => Err(Undecodable),
-            (Side::Client, Some(Ok(message))) => rpc.sent(&message),
-            (Side::Member, Some(Ok(message))) => rpc.received(&message),
-            (_, Some(Err(status))) => return rpc.fail(status),
+        let recorded = match (&mut self.rpc, decoded) {
+            (Some(rpc), Some(Ok(message))) if side == Side::Client => rpc.sent(&message),
+            (Some(rpc), Some(Ok(message))) => rpc.received(&message),
+            (Some(rpc), Some(Err(status))) => return rpc.fail(&status),
+            // The member could not decode the request either.
+            (None, Some(Err(_))) => return,
+            (None, Some(Ok(_))) | (_, None) => Err(Undecodable),
         };
+
         if recorded.is_err() {
-            self.source.traffic.lock().undecoded += 1;
             self.rpc = None;
+            self.source.traffic.lock().undecoded += u64::from(side == Side::Member);
         }
     }
 
@@ -171,12 +167,4 @@ impl Exchange {
 fn grpc_path(json_path: &str) -> Option<&'static str> {
     let (_, relative) = json_path.strip_prefix("/v3")?.split_once('/')?;
     rpc_paths().find(|(_, json_paths)| json_paths.contains(&relative)).map(|(path, _)| path)
-}
-
-fn method_at(path: &str) -> Option<MethodDescriptor> {
-    let (service, name) = path.strip_prefix('/')?.split_once('/')?;
-    if service.starts_with("grpc.") {
-        return None;
-    }
-    DESCRIPTORS.get_service_by_name(service)?.methods().find(|method| method.name() == name)
 }

@@ -1,7 +1,8 @@
 //! Follows the requests and responses of an HTTP/1 connection (RFC 9112).
 
 use super::exchange::{Exchange, Headers};
-use super::source::{Side, Source, Undecodable};
+use super::source::{Side, Source};
+use crate::caller::recorded_rpc::Undecodable;
 use httparse::{EMPTY_HEADER, Header, Status};
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
 //! Follows the streams of an HTTP/2 connection (RFC 9113).
 
 use super::exchange::{Exchange, Headers};
-use super::source::{Side, Source, Undecodable};
+use super::source::{Side, Source};
+use crate::caller::recorded_rpc::Undecodable;
 use crate::network::frames::{
     self, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM,
 };

@@ -4,13 +4,12 @@
 //! member reads and writes. It never changes or delays them.
 //!
 //! ```text
-//! socket --> http1 or http2 --> exchange (gRPC or JSON messages) --> rpc --> history
+//! socket --> http1 or http2 --> exchange (gRPC or JSON messages) --> recorded_rpc
 //! ```
 
 mod exchange;
 mod http1;
 mod http2;
-mod rpc;
 mod socket;
 mod source;
 
@@ -53,7 +52,7 @@ impl Tap {
         member: usize,
     ) -> io::Result<impl AsyncRead + AsyncWrite + use<>> {
         let socket = SimSocket::connect(client_address(member)).await?;
-        let caller = Caller::numbered(&self.cluster, client);
+        let caller = Arc::new(Caller::numbered(&self.cluster, client));
         let source = Arc::new(Source { caller, member, traffic: self.traffic.clone() });
         socket.tap_server(Box::new(|accepted| Box::new(TappedSocket::new(accepted, source))));
         Ok(socket)

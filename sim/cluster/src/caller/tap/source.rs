@@ -11,13 +11,13 @@ pub struct Traffic {
     pub requests: u64,
     /// Requests and responses.
     pub bytes: u64,
-    /// The RPCs and connections that are missing from the history, such as WebSockets.
+    /// The responses and connections that are missing from the history, such as WebSockets.
     pub undecoded: u64,
 }
 
 /// The two ends of a connection.
 pub(super) struct Source {
-    pub(super) caller: Caller,
+    pub(super) caller: Arc<Caller>,
     pub(super) member: usize,
     pub(super) traffic: Arc<Mutex<Traffic>>,
 }
@@ -28,6 +28,3 @@ pub(super) enum Side {
     Client,
     Member,
 }
-
-/// The bytes do not follow the protocol, or use a part of it that the tap does not know.
-pub(super) struct Undecodable;

@@ -1,21 +1,28 @@
-//! Adds the messages of one RPC to the history. A watch enters it as a stream, and any other
-//! request as a call.
+//! Adds the messages of one RPC from a user's own client to the history. A watch enters it as a
+//! stream, and any other request as a call.
 
-use super::source::{Source, Undecodable};
-use crate::caller::recording::{OpenCall, complete};
+use super::Caller;
+use super::recording::{OpenCall, complete};
 use crate::event_log::SharedEventLog;
 use detcd_proto::etcdserverpb::{RangeResponse, RangeStreamResponse, WatchRequest, WatchResponse};
 use detcd_proto::mvccpb::{Event, KeyValue};
+use detcd_rpc::http::DESCRIPTORS;
+use hyper::HeaderMap;
 use prost::Message;
 use prost_reflect::{DynamicMessage, MethodDescriptor};
 use sim_check::history::calls::{Request, Response};
+use sim_check::history::rejections::rejection;
 use sim_check::history::{Context, Stream, summary};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use tonic::Status;
+use tonic::{Code, Status};
 
-pub(super) struct TappedRpc {
-    source: Arc<Source>,
+/// A message cannot be recorded, or bytes do not follow their protocol.
+pub(super) struct Undecodable;
+
+pub(super) struct RecordedRpc {
+    caller: Arc<Caller>,
+    member: usize,
     method: MethodDescriptor,
     token: Option<String>,
     /// The requests that have no response yet. Only a keep-alive stream has more than one.
@@ -28,14 +35,16 @@ pub(super) struct TappedRpc {
     chunks: Vec<KeyValue>,
 }
 
-impl TappedRpc {
+impl RecordedRpc {
     pub(super) fn new(
-        source: Arc<Source>,
+        caller: Arc<Caller>,
+        member: usize,
         method: MethodDescriptor,
         token: Option<String>,
-    ) -> TappedRpc {
-        let mut rpc = TappedRpc {
-            source,
+    ) -> RecordedRpc {
+        let mut rpc = RecordedRpc {
+            caller,
+            member,
             method,
             token,
             pending: VecDeque::new(),
@@ -48,7 +57,7 @@ impl TappedRpc {
             let mut context = rpc.context();
             context.window.last = u64::MAX;
 
-            let mut event_log = rpc.source.caller.event_log().lock();
+            let mut event_log = rpc.caller.event_log().lock();
             rpc.stream = Some(event_log.history.streams.len());
             event_log.history.streams.push(Stream { context, ..Stream::default() });
         }
@@ -71,7 +80,7 @@ impl TappedRpc {
             "Snapshot" => Request::Stream("Snapshot"),
             name => Request::of(name, message).ok_or(Undecodable)?,
         };
-        self.pending.push_back(self.source.caller.open_call(self.context(), request));
+        self.pending.push_back(self.caller.open_call(self.context(), request));
         Ok(())
     }
 
@@ -99,11 +108,26 @@ impl TappedRpc {
         Ok(())
     }
 
-    /// The error answers the oldest request. Whether later ones took effect is unknown.
-    pub(super) fn fail(&mut self, status: Status) {
-        match self.pending.pop_front() {
-            Some(call) => call.finish(Err(status)),
-            None => self.trace("<-", &format!("{} -> {}", self.method.name(), status.message())),
+    /// Fails the RPC if these headers or trailers have an error status.
+    pub(super) fn check_status(&mut self, headers: &HeaderMap) {
+        if let Some(status) = Status::from_header_map(headers)
+            && status.code() != Code::Ok
+        {
+            self.fail(&status);
+        }
+    }
+
+    pub(super) fn fail(&mut self, status: &Status) {
+        if self.pending.is_empty() {
+            self.trace("<-", &format!("{} -> {}", self.method.name(), status.message()));
+        }
+
+        // A rejection concerns only the oldest request.
+        while let Some(call) = self.pending.pop_front() {
+            call.finish(Err(status.clone()));
+            if rejection(status.message()).is_some() {
+                return;
+            }
         }
     }
 
@@ -112,7 +136,7 @@ impl TappedRpc {
         self.update_stream(|stream| called_at = stream.context.called_at);
 
         // Events from a state that the simulator has corrupted can't be compared with the model.
-        if self.event_log().lock().corruption[self.source.member].taints(called_at) {
+        if self.event_log().lock().corruption[self.member].taints(called_at) {
             return Err(Undecodable);
         }
 
@@ -127,12 +151,12 @@ impl TappedRpc {
     }
 
     fn event_log(&self) -> &SharedEventLog {
-        self.source.caller.event_log()
+        self.caller.event_log()
     }
 
     /// The context of a call that begins now.
     fn context(&self) -> Context {
-        let context = self.source.caller.context(self.source.member);
+        let context = self.caller.context(self.member);
         Context { token: self.token.clone(), logged_in_at: 0, ..context }
     }
 
@@ -151,7 +175,7 @@ impl TappedRpc {
     }
 }
 
-impl Drop for TappedRpc {
+impl Drop for RecordedRpc {
     fn drop(&mut self) {
         // Nothing is recorded while the run is torn down.
         if madsim::runtime::Handle::try_current().is_err() || std::thread::panicking() {
@@ -161,7 +185,7 @@ impl Drop for TappedRpc {
         let mut context = None;
         self.update_stream(|stream| context = Some(stream.context.clone()));
         if let Some(mut context) = context {
-            complete(&self.source.caller.cluster, &mut context);
+            complete(&self.caller.cluster, &mut context);
             self.update_stream(|stream| stream.context = context);
         }
     }
@@ -169,4 +193,13 @@ impl Drop for TappedRpc {
 
 fn typed<T: Message + Default>(message: &DynamicMessage) -> Result<T, Undecodable> {
     message.transcode_to().map_err(|_| Undecodable)
+}
+
+/// The RPC of the etcd API at a gRPC path.
+pub(super) fn method_at(path: &str) -> Option<MethodDescriptor> {
+    let (service, name) = path.strip_prefix('/')?.split_once('/')?;
+    if service.starts_with("grpc.") {
+        return None;
+    }
+    DESCRIPTORS.get_service_by_name(service)?.methods().find(|method| method.name() == name)
 }
