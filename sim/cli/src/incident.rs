@@ -211,8 +211,8 @@ pub(crate) fn replay_all(dir: &Path, jobs: usize) -> Result<()> {
             let Err(reason) = outcome.check() else { continue };
 
             let path = dir.join(&incident.name);
-            failures
-                .push(format!("FAILED {reason}\n  reproduce: cargo sim replay {}", path.display()));
+            let command = format!("{} replay {}", program(), path.display());
+            failures.push(format!("FAILED {reason}\n  reproduce: {command}"));
         }
         failures
     });
@@ -288,7 +288,7 @@ pub(crate) fn list(dir: &Path) -> Result<String> {
     Ok(format!("{text}Replay one: {} replay incidents/no-leader-majority-down\n", program()))
 }
 
-/// Returns the command used to invoke this program, which differs in release builds.
+/// Returns the command used to invoke this program, which differs once it is installed.
 pub(crate) fn program() -> &'static str {
     let path = PathBuf::from(std::env::args_os().next().unwrap_or_default());
     if path.ends_with("detcd-sim") { "detcd-sim" } else { "cargo sim" }
@@ -370,9 +370,10 @@ pub(crate) fn save_failure(plan: &Plan, violation: &Violation) -> Result<String>
     };
 
     let Plan { actions, workload, options, .. } = &incident.plan;
+    let program = program();
     Ok(format!(
         "seed {} shrunk in {} runs: {} of {} faults, {} of {} operations, {} members\n  \
-         replay: cargo sim replay {}\n{page}\n{warning}",
+         replay: {program} replay {}\n{page}\n{warning}",
         plan.seed,
         runs,
         actions.len(),

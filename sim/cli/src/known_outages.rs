@@ -52,7 +52,8 @@ pub(crate) fn check() -> Result<()> {
             || !expected.leaderless_secs.contains(&(leaderless / 1_000_000))
             || !expected.outage_secs.contains(&(outage / 1_000_000))
         {
-            bail!("{name} does not end as {expected:?}\n  reproduce: cargo sim replay {name}");
+            let program = crate::incident::program();
+            bail!("{name} does not end as {expected:?}\n  reproduce: {program} replay {name}");
         }
     }
     println!("{} known outages behave as documented", EXPECTED.len());

@@ -34,7 +34,12 @@ pub(crate) fn run(seeds: Range<u64>) -> Result<()> {
         }
     }
 
-    println!("`cargo sim diagnosis --seeds {} --first {}`:\n", all.len(), seeds.start);
+    println!(
+        "`{} diagnosis --seeds {} --first {}`:\n",
+        crate::incident::program(),
+        all.len(),
+        seeds.start
+    );
     print_tables(&scores);
 
     for score in scores {

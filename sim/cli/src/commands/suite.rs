@@ -38,10 +38,8 @@ pub(super) fn fuzz_raft(seeds: &Seeds, jobs: usize) -> Result<()> {
             let seed = seeds.first + number;
             if let Err(error) = raft::run(seed, raft::STEPS) {
                 has_failed.store(true, Ordering::SeqCst);
-                bail!(
-                    "seed {seed}: {error}\n  reproduce: cargo sim raft-fuzz --first {seed} \
-                     --seeds 1"
-                );
+                let command = format!("{} raft-fuzz --first {seed} --seeds 1", incident::program());
+                bail!("seed {seed}: {error}\n  reproduce: {command}");
             }
             passed += 1;
         }

@@ -84,7 +84,7 @@ impl Plans {
         let origin = Origin {
             build: super::VERSION.into(),
             filters: self.arguments().trim().into(),
-            repeat: "cargo sim replay --seed {seed}".into(),
+            repeat: format!("{} replay --seed {{seed}}", crate::incident::program()),
         };
         Subject { origin, run: Arc::new(move |seed| run::run(&self.generate(seed), false)) }
     }

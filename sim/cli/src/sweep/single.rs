@@ -13,9 +13,10 @@ pub(crate) fn describe(outcome: &Outcome, plans: Plans) -> String {
     text += &format!("trace: {} lines, hash {:016x}\n", outcome.trace_lines, outcome.trace_hash);
 
     if plan.lists_faults() {
+        let program = crate::incident::program();
         let arguments = format!("--seed {}{}", plan.seed, plans.arguments());
-        text += &format!("view timeline: cargo sim replay {arguments}\n");
-        text += &format!("minimize: cargo sim shrink {arguments}\n");
+        text += &format!("view timeline: {program} replay {arguments}\n");
+        text += &format!("minimize: {program} shrink {arguments}\n");
     }
     text
 }
