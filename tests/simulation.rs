@@ -3,6 +3,9 @@
 //!
 //! The simulator is a subprocess, because it is compiled with `--cfg madsim`.
 
+#[path = "simulation/real_clients.rs"]
+mod real_clients;
+
 use harness::Run;
 use harness::simulator::simulator;
 use std::io::{self, Write};

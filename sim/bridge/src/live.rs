@@ -58,7 +58,8 @@ pub fn run<T: Send>(
 
     thread::scope(|scope| {
         let simulation = thread::Builder::new().spawn_scoped(scope, move || simulate(&mut link))?;
-        let lag = Live { sockets, tape, user, pacer: None }.serve(outputs, input_sender)?;
+        let lag = Live { sockets, tape, user, pacer: None, has_clients: false }
+            .serve(outputs, input_sender)?;
         Ok((simulation.join().expect("a run catches its panics"), lag))
     })
 }
@@ -69,6 +70,7 @@ struct Live<'a> {
     user: &'a mut dyn User,
     /// `None` until the cluster is ready, so that it starts as fast as it can.
     pacer: Option<Pacer>,
+    has_clients: bool,
 }
 
 impl Live<'_> {
@@ -84,6 +86,11 @@ impl Live<'_> {
             }
 
             self.sockets.transfer(&mut inputs)?;
+            if !self.has_clients && inputs.iter().any(|input| matches!(input, Input::Opened(..))) {
+                // No client has seen the lag so far, such as that during the command's build.
+                self.has_clients = true;
+                self.pacer = self.pacer.as_ref().map(|_| Pacer::new(Instant::now(), now));
+            }
             inputs.extend(self.user.end());
             if let Some(stopped) = self.tape.record(&inputs) {
                 self.user.narrate(&stopped.to_string());

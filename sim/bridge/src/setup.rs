@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use sim_plan::options::Transport;
-use sim_plan::{InvalidPlan, Plan};
+use sim_plan::{InvalidPlan, Plan, service_faults};
 
 /// The number of members that `add-member` can add to an idle cluster.
 const SPARE_MEMBERS: usize = 2;
@@ -32,7 +32,7 @@ pub enum Kind {
     Idle { seed: u64, members: u8 },
     /// `serve` with the plan in this TOML text.
     Plan(String),
-    /// `exec`, with the value of `--faults`, or `None` for no random faults.
+    /// `exec`, with the value of `--faults` (empty for all), or `None` for no random faults.
     Command { seed: u64, members: u8, faults: Option<String> },
 }
 
@@ -59,6 +59,11 @@ impl Kind {
 }
 
 impl Setup {
+    /// A run with one instance and an empty store, whose members advertise no real addresses.
+    pub fn new(kind: Kind) -> Setup {
+        Setup { build: String::new(), kind, instances: 1, client_urls: Vec::new(), backup: None }
+    }
+
     pub fn plan(&self) -> Result<Plan, InvalidPlan> {
         let mut plan = self.kind.plan()?;
         for url in &self.client_urls {
@@ -73,6 +78,12 @@ impl Setup {
 /// The name of an instance in faults and timelines.
 pub fn instance_name(instance: u8) -> String {
     format!("i{instance}")
+}
+
+/// What the random faults of `exec` can hit. Only the user could restart a killed command.
+pub fn fault_targets(members: usize, instances: u8) -> service_faults::Setup {
+    let instances = (0..instances).map(instance_name).collect();
+    service_faults::Setup { members, instances, can_kill: false }
 }
 
 /// A cluster with production settings, and without clients or faults.

@@ -285,13 +285,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     fn setup() -> Setup {
-        Setup {
-            build: "1.0.0".into(),
-            kind: Kind::Idle { seed: 7, members: 3 },
-            instances: 1,
-            client_urls: Vec::new(),
-            backup: Some(vec![1, 2, 3]),
-        }
+        Setup { backup: Some(vec![1, 2, 3]), ..Setup::new(Kind::Idle { seed: 7, members: 3 }) }
     }
 
     fn ticks() -> Vec<Vec<Input>> {

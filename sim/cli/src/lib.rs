@@ -4,6 +4,7 @@
 //! `docs/internals/simulation.md` says what is simulated and checked, and which crate of `sim/`
 //! does what.
 
+mod command_run;
 mod commands;
 mod determinism;
 mod etcd_plan;

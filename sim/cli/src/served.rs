@@ -6,7 +6,7 @@ use crate::sweep::VERSION;
 use anyhow::{Context, Result, bail};
 use detcd_env::escape::printable;
 use sim_bridge::live::{self, User};
-use sim_bridge::message::Outside;
+use sim_bridge::message::{Input, Output, Outside};
 use sim_bridge::pace::Lag;
 use sim_bridge::ports::Ports;
 use sim_bridge::setup::{Kind, Setup};
@@ -15,6 +15,7 @@ use sim_check::outcome::Outcome;
 use sim_plan::Plan;
 use sim_report::isolation::isolated;
 use std::path::Path;
+use std::time::Duration;
 
 /// What a user chooses for a served cluster, besides its plan.
 pub(crate) struct ClusterSettings {
@@ -67,6 +68,24 @@ pub(crate) fn run_live(
         remarks.push(stopped.to_string());
     }
     Ok(Served { outcome, lag, remarks })
+}
+
+/// Starts a member from `backup` and ends the run, so that a bad file fails before any seed.
+pub(crate) fn check_backup(backup: &[u8]) -> Result<()> {
+    struct NoClients;
+
+    impl Outside for NoClients {
+        fn exchange(&mut self, _: Duration, _: Vec<Output>) -> Vec<Input> {
+            vec![Input::End(None)]
+        }
+    }
+
+    let setup =
+        Setup { backup: Some(backup.into()), ..Setup::new(Kind::Idle { seed: 0, members: 1 }) };
+    match simulate(&setup, &setup.plan()?, false, &mut NoClients).0.violation {
+        Some(violation) => bail!(violation.text),
+        None => Ok(()),
+    }
 }
 
 fn simulate(

@@ -48,8 +48,7 @@ impl Outside for Script {
 }
 
 fn serve(kind: Kind, keep_trace: bool, outside: &mut dyn Outside) -> (Outcome, Vec<String>) {
-    let client_urls = Vec::new();
-    let setup = Setup { build: String::new(), kind, instances: 1, client_urls, backup: None };
+    let setup = Setup::new(kind);
     let plan = setup.plan().unwrap();
     let served = isolated(0, || sim_runner::serve(&setup, &plan, keep_trace, outside)).unwrap();
     assert_eq!(served.0.violation, None);
@@ -142,6 +141,8 @@ fn control_port_rejects_browsers_and_impossible_faults() {
     assert_eq!(responses.map(|response| response[9..12].to_string()), ["403", "403", "400"]);
 }
 
+const BURST: u32 = 40;
+
 /// Writes four times a second and compacts once a minute, each time on a new connection.
 #[derive(Default)]
 struct DayOfWrites {
@@ -158,21 +159,25 @@ impl Outside for DayOfWrites {
         if self.heap_bytes.len() > 24 {
             return vec![Input::End(None)];
         }
-        if now < Duration::from_millis(3_000 + 250 * u64::from(self.requests)) {
+        if now.as_secs() < 3 + u64::from(self.requests / 4) {
             return Vec::new();
         }
 
-        self.requests += 1;
-        let id = self.requests;
-        let request = match id % 240 {
-            0 => post("/v3/kv/compaction", &format!(r#"{{"revision":{}}}"#, id / 240 * 239 - 9)),
-            _ => post("/v3/kv/put", PUT),
-        };
-        vec![
-            Input::Connection(id - 1, Event::Reset),
-            Input::Opened(id, MEMBER),
-            Input::Connection(id, Event::Bytes(request)),
-        ]
+        // Bursts leave most of the day to the cheaper idle ticks.
+        let mut inputs = Vec::new();
+        for _ in 0..BURST {
+            self.requests += 1;
+            let id = BURST + self.requests;
+            let revision = (self.requests / 240 * 239).saturating_sub(BURST);
+            let request = match self.requests % 240 {
+                0 => post("/v3/kv/compaction", &format!(r#"{{"revision":{revision}}}"#)),
+                _ => post("/v3/kv/put", PUT),
+            };
+            inputs.push(Input::Connection(id - BURST, Event::Reset));
+            inputs.push(Input::Opened(id, MEMBER));
+            inputs.push(Input::Connection(id, Event::Bytes(request)));
+        }
+        inputs
     }
 }
 

@@ -1,6 +1,7 @@
 //! The command line of `cargo sim`.
 
 mod cluster_args;
+mod exec;
 mod from_recording;
 mod install;
 mod plan_args;
@@ -48,6 +49,8 @@ enum Command {
     Run(sweep::RunArgs),
     /// Serve real clients from a simulated cluster until interrupted
     Serve(serve::ServeArgs),
+    /// Run a command, such as your tests, against a simulated cluster with each seed's faults
+    Exec(exec::ExecArgs),
     /// Summarize the reports of a sweep's shards, optionally as JUnit XML
     Report(sweep::ReportArgs),
     /// Run a time-limited deep search with large plans and fresh seeds
@@ -170,6 +173,7 @@ fn execute(command: Command) -> Result<()> {
     match command {
         Command::Run(args) => sweep::execute(args)?,
         Command::Serve(args) => serve::execute(args)?,
+        Command::Exec(args) => exec::execute(args)?,
         Command::Report(args) => sweep::summarize(&args)?,
         Command::Install { dir } => install::execute(dir)?,
         Command::Maintainer => print!("{}", maintainer_help()),

@@ -23,7 +23,7 @@ const EXAMPLE_FAULT: &str = r#"{"fault":"kill","target":"leader","down_ms":5000}
 #[derive(Args)]
 pub(super) struct ServeArgs {
     /// A plan file, or an incident such as no-leader-partition (default: an idle cluster)
-    #[arg(conflicts_with_all = ["members", "seed"])]
+    #[arg(conflicts_with_all = ["members", "seed", "backup"])]
     plan: Option<String>,
     /// Seed of the idle cluster
     #[arg(long, default_value_t)]

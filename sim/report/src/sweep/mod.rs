@@ -144,6 +144,11 @@ impl<'a> Sweep<'a> {
 
     /// The text that is printed at the end of the sweep.
     pub fn summary(&self, report: &Report, is_interrupted: bool) -> String {
+        report.summary(&self.remarks(report, is_interrupted))
+    }
+
+    /// What the verdict should say about the seeds that have not run.
+    pub fn remarks(&self, report: &Report, is_interrupted: bool) -> Vec<String> {
         let mut remarks = Vec::new();
         if self.shard != Shard::WHOLE {
             remarks.push(format!("shard {}", self.shard));
@@ -155,7 +160,7 @@ impl<'a> Sweep<'a> {
             _ if is_interrupted => remarks.push(reason.into()),
             _ => {}
         }
-        report.summary(&remarks)
+        remarks
     }
 
     /// Opens the report file, if there is one, and prints the failures that it has.

@@ -115,8 +115,8 @@ impl Report {
         self.failures.keys().map(|seed| self.failure(*seed) + "\n").collect()
     }
 
-    /// The text that is printed at the end of a sweep. `remarks` follow the verdict on its line.
-    pub fn summary(&self, remarks: &[String]) -> String {
+    /// The line that says how many seeds have passed, followed by `remarks`.
+    pub fn verdict(&self, remarks: &[String]) -> String {
         let runs = self.seeds.len() as u64;
         let mut text = match self.failures.len() {
             0 => format!("\n{} passed", count_seeds(runs)),
@@ -129,9 +129,13 @@ impl Report {
         for remark in remarks {
             text += &format!("; {remark}");
         }
-        text += "\n";
+        text + "\n"
+    }
 
-        let Some((lowest, _)) = range else { return text };
+    /// The text that is printed at the end of a sweep: the verdict, and the totals.
+    pub fn summary(&self, remarks: &[String]) -> String {
+        let mut text = self.verdict(remarks);
+        let Some(lowest) = self.seeds.keys().next() else { return text };
         let seed = self.failures.keys().next().unwrap_or(lowest);
         text += &summary::summary(&self.totals, &self.coverage, self.took);
         text + &format!("Replay one: {}\n", printable(&self.origin.replay_command(*seed)))

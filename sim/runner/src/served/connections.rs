@@ -3,14 +3,16 @@
 
 use super::control;
 use super::outbox::Outbox;
+use super::process::RealProcess;
 use detcd_env::locks::Mutex;
 use futures::future::try_join;
 use madsim::runtime::NodeHandle;
 use sim_bridge::message::{CHUNK_BYTES, ConnectionId, Destination, Event, Output, WINDOW_BYTES};
-use sim_bridge::setup::{Setup, instance_name};
+use sim_bridge::setup::{Kind, Setup, instance_name};
 use sim_cluster::caller::Caller;
 use sim_cluster::caller::tap::Tap;
 use sim_cluster::members::cluster::Cluster;
+use sim_cluster::network::instances::Process;
 use sim_cluster::owned::AbortOnDrop;
 use sim_faults::controlled::ControlledFaults;
 use std::collections::BTreeMap;
@@ -58,8 +60,21 @@ impl Connections {
         let mut instances = Vec::new();
         for instance in 0..setup.instances {
             let client = Caller::new(cluster).client;
-            cluster.event_log().lock().client_names.insert(client, instance_name(instance));
-            instances.push((client, cluster.client_node(client)));
+            let node = cluster.client_node(client);
+
+            // `serve` has not started its clients, and must not signal them.
+            let mut process: Option<Arc<dyn Process>> = None;
+            if matches!(setup.kind, Kind::Command { .. }) {
+                process = Some(Arc::new(RealProcess {
+                    instance,
+                    client,
+                    event_log: cluster.event_log().clone(),
+                    outbox: outbox.clone(),
+                    pauses: Default::default(),
+                }));
+            }
+            cluster.add_instance(&instance_name(instance), client, node.id(), process);
+            instances.push((client, node));
         }
 
         Connections {

@@ -84,7 +84,14 @@ async fn read_fault(
     let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(|it| it.to_string())?;
     let fault = serde_json::from_slice(&body.to_bytes())?;
     cluster.plan().validate_scripted_fault(&fault)?;
-    Ok(fault)
+    cluster.check_instance(&fault)?;
+
+    let has_processes = cluster.instances().select(None).iter().all(|it| it.process.is_some());
+    match fault {
+        Fault::KillInstance(_) => Err("the simulator cannot restart a real process".into()),
+        Fault::PauseInstance(_) if !has_processes => Err("only `exec` can pause a client".into()),
+        _ => Ok(fault),
+    }
 }
 
 /// Any web page can make a browser post to a local port. Browsers mark such requests with these

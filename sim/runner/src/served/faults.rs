@@ -1,24 +1,40 @@
 //! The faults that a served cluster gets by itself: those of its plan, or those of its seed.
 
-use sim_bridge::setup::Kind;
+use sim_bridge::setup::{Kind, Setup, fault_targets};
 use sim_cluster::caller::tap::Tap;
 use sim_cluster::clients;
 use sim_cluster::members::cluster::Cluster;
 use sim_faults::controlled::ControlledFaults;
 use sim_machine::time::{MILLISECOND, Nanos};
 use sim_machine::timer;
+use sim_plan::service_faults::{self, Choice};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Starts the faults in the background.
-pub(super) fn start(cluster: &Cluster, kind: &Kind, faults: &Rc<ControlledFaults>, tap: &Tap) {
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Injects the faults, and returns when none is left to begin.
+pub(super) async fn run(cluster: Cluster, setup: Setup, faults: Rc<ControlledFaults>, tap: Tap) {
     // Some faults bring their own clients, which would stop at the end of the phase.
     cluster.event_log().lock().phase_end = Nanos::MAX;
 
-    match kind {
-        Kind::Plan(_) => drop(madsim::task::spawn_local(run_plan(cluster.clone(), faults.clone()))),
-        Kind::Idle { .. } | Kind::Command { .. } => _ = tap,
+    match setup.kind {
+        Kind::Plan(_) => run_plan(cluster, faults).await,
+        Kind::Command { seed, members, faults: Some(names) } => {
+            let choice = match names.as_str() {
+                "" => Choice::default(),
+                names => names.parse().expect("`exec` has checked the names"),
+            };
+            let targets = fault_targets(members.into(), setup.instances);
+
+            // A command may take long to build or start, and would miss the faults until then.
+            while tap.traffic().requests == 0 {
+                timer::sleep(POLL_INTERVAL).await;
+            }
+            faults.schedule(service_faults::generate(seed, targets, &choice), None).await;
+        }
+        Kind::Command { faults: None, .. } | Kind::Idle { .. } => {}
     }
 }
 

@@ -8,6 +8,7 @@ mod control;
 mod faults;
 mod narrator;
 mod outbox;
+mod process;
 mod recording;
 
 use connections::Connections;
@@ -22,6 +23,7 @@ use sim_check::guarantee::Guarantee;
 use sim_check::outcome::Outcome;
 use sim_cluster::caller::tap::Tap;
 use sim_cluster::members::cluster::Cluster;
+use sim_cluster::members::restore;
 use sim_cluster::members::waiting::{agreed_leader, limit};
 use sim_cluster::network::addresses::client_address;
 use sim_cluster::network::sockets;
@@ -64,6 +66,12 @@ async fn script(
 ) -> Vec<String> {
     let event_log = cluster.event_log();
     event_log.lock().has_application = true;
+    if let Some(backup) = &setup.backup
+        && let Err(error) = restore::start_from_backup(&cluster, backup).await
+    {
+        event_log.fail(Guarantee::Assertion, format!("cannot restore the backup: {error}"));
+        return Vec::new();
+    }
 
     let tap = Tap::new(&cluster);
     let outbox = Outbox::default();
@@ -71,7 +79,8 @@ async fn script(
     let mut connections = Connections::new(&cluster, setup, &tap, &faults, &outbox);
     let mut narrator = Narrator::new(event_log);
     let mut recording = Recording::new(&cluster, &tap);
-    faults::start(&cluster, &setup.kind, &faults, &tap);
+    let schedule = Setup { backup: None, ..setup.clone() };
+    drop(madsim::task::spawn_local(faults::run(cluster.clone(), schedule, faults, tap.clone())));
 
     let mut listening = vec![false; cluster.slot_count()];
     let mut is_ready = false;
@@ -111,7 +120,10 @@ async fn script(
     };
 
     drop(narrator);
-    let remarks = recording.check();
+    let remarks = match setup.backup {
+        Some(_) => vec!["responses were not checked, because the model lacks the backup".into()],
+        None => recording.check(),
+    };
     if let Some(failure) = failure {
         event_log.fail(Guarantee::Assertion, failure);
     } else if matches!(setup.kind, Kind::Command { .. }) && tap.traffic().requests == 0 {

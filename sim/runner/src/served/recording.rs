@@ -64,7 +64,7 @@ impl Recording {
         }
         if let count @ 1.. = self.tap.traffic().undecoded {
             remarks.push(format!(
-                "requests or connections that were not checked, such as WebSockets or TLS: {count}"
+                "responses or connections that were not checked, such as WebSockets or TLS: {count}"
             ));
         }
         remarks

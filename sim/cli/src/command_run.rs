@@ -1,0 +1,157 @@
+//! Runs the user's command against the cluster of one seed, and saves the evidence of a failure.
+
+use crate::served::{self, ClusterSettings, Replay, Served};
+use anyhow::{Context, Result};
+use detcd_env::locks::Mutex;
+use sim_bridge::command::{Copy, Groups};
+use sim_bridge::pace::Lag;
+use sim_bridge::ports::{Numbers, Ports};
+use sim_bridge::setup::Kind;
+use sim_bridge::tape::create_private;
+use sim_check::guarantee::{Guarantee, Violation};
+use sim_check::outcome::Outcome;
+use sim_plan::Plan;
+use sim_report::trace_options::TraceOptions;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+pub(crate) const OUTPUT_DIR: &str = "target/exec";
+/// A sweep shortens long failures, and must not cut off the paths that follow the reason.
+const REASON_CHARS_MAX: usize = 180;
+/// The number of seeds whose remarks are printed.
+const REMARKS_MAX: usize = 5;
+
+pub(crate) struct CommandRun {
+    words: Vec<String>,
+    timeout: Duration,
+    settings: ClusterSettings,
+    keeps_passed: bool,
+    groups: Groups,
+    /// Holds the files of running seeds, apart from those of any other sweep in this directory.
+    scratch_dir: PathBuf,
+    remarks: Mutex<BTreeMap<u64, String>>,
+    /// One entry for each seed whose lag is notable.
+    lags: Mutex<Vec<Lag>>,
+}
+
+impl CommandRun {
+    pub(crate) fn new(
+        words: Vec<String>,
+        timeout: Duration,
+        settings: ClusterSettings,
+        keeps_passed: bool,
+    ) -> Result<CommandRun> {
+        let scratch_dir = Path::new(OUTPUT_DIR).join(format!("running-{}", std::process::id()));
+        fs::create_dir_all(&scratch_dir).context(OUTPUT_DIR)?;
+        Ok(CommandRun {
+            words,
+            timeout,
+            settings,
+            keeps_passed,
+            groups: Groups::default(),
+            scratch_dir,
+            remarks: Mutex::default(),
+            lags: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn run(&self, seed: u64, kind: Kind) -> Outcome {
+        self.try_run(seed, kind).unwrap_or_else(|error| {
+            let text = format!("the simulator could not run this seed: {error:#}");
+            let violation = Some(Violation::new(Guarantee::Assertion, None, text));
+            Outcome { violation, ..Outcome::panicked(&Plan { seed, ..Plan::default() }, "".into()) }
+        })
+    }
+
+    /// Kills the copies that still run, and returns what the verdicts of the seeds do not say.
+    pub(crate) fn finish(&self) -> Vec<String> {
+        self.groups.kill_all();
+        // After an interruption, a seed may still be creating files.
+        _ = fs::remove_dir_all(&self.scratch_dir);
+
+        let all = self.remarks.lock();
+        let shown = all.iter().take(REMARKS_MAX);
+        let mut remarks = Vec::from_iter(shown.map(|(seed, text)| format!("seed {seed}: {text}")));
+        if all.len() > REMARKS_MAX {
+            remarks.push(format!("{} more seeds have such notes", all.len() - REMARKS_MAX));
+        }
+
+        let lags = self.lags.lock();
+        if let Some(worst) = lags.iter().max_by_key(|lag| lag.lost) {
+            remarks.push(format!("seeds that lagged: {}; at worst, {worst}", lags.len()));
+        }
+        remarks
+    }
+
+    fn try_run(&self, seed: u64, kind: Kind) -> Result<Outcome> {
+        let [log, tape] = ["log", "tape"].map(|kind| file(&self.scratch_dir, seed, kind));
+        let ports = Ports::reserve(&kind.plan()?, self.settings.instances, Numbers::Free)?;
+        let (setup, recorder) = self.settings.prepare(kind, &ports, &tape)?;
+
+        let mut copy = Copy::new(self.command(seed, &ports, &log)?, self.timeout, &self.groups);
+        let served = served::run_live(&setup, ports, recorder, &mut copy);
+        drop(copy);
+        let Served { mut outcome, lag, mut remarks } = served?;
+
+        // The files of an earlier failure would be mistaken for those of this run.
+        let saved = ["log", "tape", "html"].map(|kind| file(Path::new(OUTPUT_DIR), seed, kind));
+        for path in &saved {
+            _ = fs::remove_file(path);
+        }
+        let mut paths = String::new();
+        if outcome.violation.is_some() || self.keeps_passed {
+            let [saved_log, saved_tape, page] = &saved;
+            fs::rename(&log, saved_log)?;
+            fs::rename(&tape, saved_tape)?;
+            remarks.extend(write_timeline(saved_tape, page).err().map(|it| format!("{it:#}")));
+            paths = format!("\n  output: {}\n  timeline: {}", saved_log.display(), page.display());
+        } else {
+            fs::remove_file(&log)?;
+            fs::remove_file(&tape)?;
+        }
+
+        self.lags.lock().extend(lag.is_notable().then_some(lag));
+        if let Some(violation) = &mut outcome.violation {
+            violation.text = violation.brief().text.chars().take(REASON_CHARS_MAX).collect();
+            if lag.is_notable() {
+                violation.text += &format!("; the simulation lagged by {:.1?}", lag.lost);
+            }
+            violation.text += &paths;
+        } else if self.keeps_passed {
+            remarks.push(format!("its files are saved{paths}"));
+        }
+        if !remarks.is_empty() {
+            self.remarks.lock().insert(seed, remarks.join("; "));
+        }
+        Ok(outcome)
+    }
+
+    fn command(&self, seed: u64, ports: &Ports, log: &Path) -> Result<Command> {
+        let log = create_private(log).with_context(|| log.display().to_string())?;
+        let mut command = Command::new(&self.words[0]);
+        command.args(&self.words[1..]).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+
+        command.env("ETCDCTL_ENDPOINTS", ports.endpoints(0).join(","));
+        command.env("DETCD_SIM_CONTROL", ports.control_url());
+        command.env("DETCD_SIM_SEED", seed.to_string());
+        for instance in 0..self.settings.instances {
+            let endpoints = ports.endpoints(instance).join(",");
+            command.env(format!("DETCD_SIM_ENDPOINTS_{instance}"), endpoints);
+        }
+        Ok(command)
+    }
+}
+
+fn file(dir: &Path, seed: u64, extension: &str) -> PathBuf {
+    dir.join(format!("seed-{seed}.{extension}"))
+}
+
+/// Replays the tape, and never the command, whose timing would differ.
+fn write_timeline(tape: &Path, page: &Path) -> Result<()> {
+    let replay = Replay::run(tape)?;
+    replay.incident.render(&replay.outcome, page.to_str(), &TraceOptions::default())?;
+    replay.fidelity().map(drop)
+}

@@ -1,0 +1,103 @@
+//! Tests `serve` and `exec` with real sockets and processes. `tests/external/simulated` adds the
+//! clients of other projects.
+
+use super::root;
+use harness::http::Request;
+use harness::simulator::simulator;
+use harness::{Run, eventually, scratch_dir, signal};
+use std::fs;
+use std::io::{BufRead, BufReader, ErrorKind};
+use std::net::TcpStream;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Installs the simulator in a new directory, and returns that directory.
+fn install() -> PathBuf {
+    let dir = scratch_dir("detcd-sim").unwrap();
+    simulator(root(), &["install"]).arg(&dir).run_ok();
+    dir
+}
+
+fn installed(dir: &Path, arguments: &[&str]) -> Command {
+    let mut command = Command::new(dir.join("detcd-sim"));
+    command.current_dir(dir).args(arguments);
+    command
+}
+
+/// The first URL after `name` in the JSON line of `serve`.
+fn url<'a>(json: &'a str, name: &str) -> &'a str {
+    let (_, rest) = json.split_once(name).unwrap();
+    rest.split('"').find(|part| part.starts_with("http://")).unwrap()
+}
+
+#[test]
+fn served_run_with_an_injected_fault_replays_identically() {
+    let dir = install();
+    let mut serve = installed(&dir, &["serve", "--free-ports", "--tape=run.tape"]);
+    let mut serve = serve.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let ready = BufReader::new(serve.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    let member = url(&ready, "endpoints");
+
+    // The server must be stopped even if these steps fail.
+    let steps = std::panic::catch_unwind(|| {
+        let put = Request::post(member, "/v3/kv/put").body(r#"{"key":"YQ=="}"#);
+        assert_eq!(put.send().unwrap().status, 200);
+
+        let kill = r#"{"fault":"kill","target":"m0","down_ms":600000}"#;
+        Request::post(url(&ready, "control"), "/fault").body(kill).send().unwrap();
+        eventually(TIMEOUT, "the port refuses connections", || {
+            let connected = TcpStream::connect(member.trim_start_matches("http://"));
+            connected.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+        });
+    });
+    signal(serve.id(), "-INT");
+    assert!(serve.wait().unwrap().success() && steps.is_ok());
+
+    let replay = installed(&dir, &["replay", "run.tape"]).run_ok();
+    assert!(replay.contains("kill m0") && replay.contains("The replay is identical"), "{replay}");
+    fs::remove_dir_all(dir).unwrap();
+}
+
+#[test]
+fn failed_seed_names_its_reason_its_files_and_a_command_that_repeats_it() {
+    let dir = install();
+
+    for (script, reason) in [
+        ("echo $ETCDCTL_ENDPOINTS", "sent no request"),
+        ("echo $ETCDCTL_ENDPOINTS; exit 3", "exit status: 3"),
+        ("echo $ETCDCTL_ENDPOINTS; sleep 60", "timed out"),
+    ] {
+        let arguments = ["exec", "--seeds=1", "--timeout=2", "--", "sh", "-c", script];
+        let output = installed(&dir, &arguments).run();
+
+        let repeat = format!("reproduce: detcd-sim exec --seed 0 --timeout 2 -- sh -c '{script}'");
+        assert!(!output.status.success() && output.stdout.contains(reason), "{output}");
+        assert!(output.stdout.contains(&repeat) && !output.stdout.contains("cargo"), "{output}");
+        let saved = |name| fs::read_to_string(dir.join("target/exec").join(name)).unwrap();
+        assert!(saved("seed-0.log").starts_with("http://127.0.0.1:"));
+        assert!(saved("seed-0.html").contains(reason));
+    }
+    fs::remove_dir_all(dir).unwrap();
+}
+
+#[test]
+fn interrupted_exec_ends_the_processes_of_its_command() {
+    let dir = install();
+    let script = "mkfifo alive; sleep 60 > alive & wait";
+    let mut exec = installed(&dir, &["exec", "--seeds=1", "--", "sh", "-c", script]);
+    let mut exec = exec.stdout(Stdio::null()).spawn().unwrap();
+    eventually(TIMEOUT, "the command starts", || dir.join("alive").exists());
+    let alive = fs::File::open(dir.join("alive")).unwrap();
+
+    let began = std::time::Instant::now();
+    signal(exec.id(), "-INT");
+
+    assert_eq!(exec.wait().unwrap().signal(), Some(libc::SIGINT));
+    assert_eq!(std::io::read_to_string(alive).unwrap(), "");
+    assert!(began.elapsed() < TIMEOUT / 2, "the command's child has survived");
+    fs::remove_dir_all(dir).unwrap();
+}
