@@ -12,6 +12,7 @@
 //! | `http2` | third-party HTTP/2 implementations |
 //! | `manual` | the manual's commands and screenshots |
 //! | `operations` | migration, upgrade and monitoring |
+//! | `simulated` | real clients on simulated clusters |
 //! | `vm` | the package, cgroups v2 and power cuts, in virtual machines |
 //!
 //! `support` contains shared helpers. The remaining directories hold programs that the tests run.
@@ -24,6 +25,7 @@
 //! | `DETCD_H2SPEC`, `DETCD_NGINX` | h2spec, as pinned in `h2spec/go.mod`, and nginx |
 //! | `DETCD_JARS`, `DETCD_NODE_MODULES` | directories with the libraries of `java/` and `node/` |
 //! | `DETCD_PROMETHEUS` | Prometheus, with `promtool` in the same directory |
+//! | `DETCD_SIM` | `detcd-sim` |
 //! | `DETCD_OLD` | a build of the last release |
 //! | `DETCD_CHROMIUM` | Chromium, for the manual's screenshots |
 //! | `DETCD_PROGRAM` | a server to test instead of this build, such as a release build or etcd |
@@ -41,6 +43,7 @@ mod fuzzed;
 mod http2;
 mod manual;
 mod operations;
+mod simulated;
 mod support;
 mod vm;
 
@@ -111,6 +114,9 @@ fn single_trials() -> Vec<Trial> {
         trial_without_tools("proxies::gateway", || clients::proxies::check("gateway")),
         trial_without_tools("proxies::grpc-proxy", || clients::proxies::check("grpc-proxy")),
         trial_without_tools("gray_failure", gray_failure::run),
+        trial_without_tools("bridge::go_lock", simulated::go_lock),
+        trial_without_tools("bridge::java", simulated::java),
+        trial_without_tools("bridge::python", simulated::python),
         trial_without_tools("simulator_tutorial", pages::simulator_tutorial),
         trial("upgrade::rolling", operations::upgrade::run),
         trial("upgrade::wiped_majority", operations::upgraded_histories::wiped_majority),
@@ -146,6 +152,10 @@ fn listed_trials() -> Vec<Trial> {
         let on_etcd = format!("deployments::etcd::{name}");
         trials.push(trial(&on_detcd, move || deployments::on_detcd(steps)));
         trials.push(trial(&on_etcd, move || deployments::on_etcd(steps)));
+    }
+    for cause in simulated::no_leader::CAUSES {
+        let name = format!("bridge::no_leader::{cause}");
+        trials.push(trial_without_tools(&name, || simulated::no_leader::check(cause)));
     }
     for name in partitions::names() {
         trials.push(trial(&format!("partitions::{name}"), || partitions::run(name)));

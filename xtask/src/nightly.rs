@@ -13,7 +13,7 @@ use xshell::{Shell, cmd};
 
 pub(crate) const NIGHTLY: &[Stage] = &[
     stage("advisories", 30, advisories::run),
-    stage("clients", 60, clients),
+    stage("clients", 90, clients),
     stage("operations", 90, operations),
     stage("tutorials", 60, tutorials),
     stage("simulator", 120, simulator),
@@ -59,7 +59,7 @@ fn memory_safety(sh: &Shell) -> Result {
     Ok(test.env("PROPTEST_CASES", "300").run()?)
 }
 
-/// Tests third-party etcd and HTTP/2 clients.
+/// Tests third-party etcd and HTTP/2 clients, on real members and on simulated ones.
 fn clients(sh: &Shell) -> Result {
     let python_packages = ["-r", "tests/external/python/requirements.txt"];
     tools::etcd(sh)?;
@@ -80,7 +80,12 @@ fn clients(sh: &Shell) -> Result {
     sh.set_var("DETCD_NODE_MODULES", tools::node_modules(sh));
     sh.set_var("DETCD_NGINX", tools::debian(sh, "nginx", "nginx")?);
     sh.set_var("DETCD_H2SPEC", tools::go_tool(sh, "h2spec")?);
-    Ok(external(sh, "http2::").run()?)
+    external(sh, "http2::").run()?;
+
+    let installed = work("installed");
+    cmd!(sh, "cargo --locked sim install {installed}").run()?;
+    sh.set_var("DETCD_SIM", installed.join("detcd-sim"));
+    Ok(external(sh, "bridge::").run()?)
 }
 
 /// Tests operator workflows: configuration, upgrading from the previous release, monitoring, and
