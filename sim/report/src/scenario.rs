@@ -155,12 +155,13 @@ impl Test<'_> {
 
         // Tracing is expensive, so only a failed run is repeated with tracing enabled.
         let (mut traced, selection) = self.run_seed(seed, true, kept.as_deref());
+        let limit = self.settings.shrink_limit;
         let candidates = selection.before(found);
         if traced.violation.as_ref().map(Violation::brief).as_ref() != Some(found) {
             remarks += "\n warning: the repetition differs; the script is not deterministic";
-        } else if kept.is_none() && !candidates.is_empty() {
+        } else if kept.is_none() && !candidates.is_empty() && !limit.is_zero() {
             let run = |kept: &[usize]| self.run_seed(seed, false, Some(kept)).0.violation;
-            let shrunk = selection::shrink(candidates, found, self.settings.shrink_limit, run);
+            let shrunk = selection::shrink(candidates, found, limit, run);
             if shrunk.timed_out {
                 remarks += &format!("\n warning: shrinking has timed out ({SHRINK_VARIABLE})");
             }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// The watchdog counts ticks instead of reading the clock, so a suspended process raises no alarm.
 const TICK: Duration = Duration::from_millis(100);
-/// The value of a pulse before its first beat.
+/// The value of a pulse until it is armed.
 const UNARMED: u64 = u64::MAX;
 
 thread_local! {
@@ -28,14 +28,22 @@ impl Pulse {
     }
 }
 
-/// Reports that the run on this thread has reached a simulated second. The first call arms the
-/// watchdog.
+/// Starts to watch the run on this thread, which has reached a simulated second.
+pub fn arm(second: u64) {
+    with_latest(|latest| latest.store(second, Ordering::Relaxed));
+}
+
+/// Reports that the run on this thread has reached a simulated second.
 pub fn beat(second: u64) {
-    PULSE.with(|pulse| {
-        if let Some(Pulse(latest)) = pulse.get() {
+    with_latest(|latest| {
+        if latest.load(Ordering::Relaxed) != UNARMED {
             latest.store(second, Ordering::Relaxed);
         }
     });
+}
+
+fn with_latest(update: impl FnOnce(&AtomicU64)) {
+    PULSE.with(|pulse| pulse.get().map(|Pulse(latest)| update(latest)));
 }
 
 /// Runs `job`. Calls `on_hang` with the last reported second if that stays the same for `limit`.
@@ -76,8 +84,9 @@ mod tests {
             move |second| hung.send(second).unwrap(),
             |pulse| {
                 pulse.attach();
+                beat(5);
                 assert_eq!(reported.recv_timeout(4 * TICK), Err(RecvTimeoutError::Timeout));
-                beat(7);
+                arm(7);
                 assert_eq!(reported.recv_timeout(Duration::from_secs(60)), Ok(7));
             },
         );

@@ -69,7 +69,7 @@ impl AppMachine {
         let node = sim.client_node(client).id();
         event_log.lock().has_application = true;
         logs::trace_application(event_log, node, client);
-        watchdog::beat(event_log.now() / SECOND);
+        watchdog::arm(event_log.now() / SECOND);
 
         let machine = Arc::new(AppMachine {
             sim: sim.clone(),
@@ -89,7 +89,7 @@ impl AppMachine {
         runtime.kill(self.node);
         runtime.restart(self.node);
         self.sim.event_log().line(format_args!("{} starts", self.name));
-        self.set_state(BarKind::Running, "starts");
+        self.set_state(BarKind::Running, "runs");
 
         // The application's future need not be `Send`, so it has to be created on its node.
         let machine = self.clone();
@@ -179,7 +179,7 @@ impl Process for AppMachine {
             }
             state.pauses -= 1;
             if state.pauses == 0 {
-                self.set_state(BarKind::Running, "resumes");
+                self.set_state(BarKind::Running, "runs again");
                 Handle::current().resume(self.node);
             }
         })

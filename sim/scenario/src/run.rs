@@ -75,14 +75,12 @@ async fn simulate(plan: &Plan, event_log: &SharedEventLog, script: &Script<'_>) 
     outcome
 }
 
-/// Makes the runtime forget finished tasks, which it keeps otherwise. With an application, also
-/// tells the watchdog that time passes.
+/// Makes the runtime forget finished tasks, which it keeps otherwise. Also tells the watchdog
+/// that time passes.
 async fn prune(cluster: SimCluster) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         cluster.prune();
-        if cluster.event_log().lock().has_application {
-            watchdog::beat(cluster.event_log().now() / SECOND);
-        }
+        watchdog::beat(cluster.event_log().now() / SECOND);
     }
 }

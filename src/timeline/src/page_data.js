@@ -14,8 +14,8 @@ const STATES = {
   unobserved: "not seen",
 };
 const KINDS = {
-  log: "log", instance: "instances", lease: "leases", request: "requests", renewal: "renewals",
-  watch: "watches",
+  log: "log", instance: "instances", lease: "leases", watch: "watches",
+  trouble: "slow or failed requests", request: "other requests",
   election: "elections", process: "starts", crash: "crashes", disk: "disk", fault: "faults",
   snapshot: "checkpoints", links: "links", other: "other", note: "notes", message: "messages",
 };
@@ -113,7 +113,7 @@ function describeMessage({ to, sent, received, text }) {
 
 // A page about a user's service shows the members only on request.
 const IS_SERVICE = data.instances.length > 0;
-const SERVICE_KINDS = ["log", "instance", "lease", "request", "watch", "fault", "note"];
+const SERVICE_KINDS = ["log", "instance", "lease", "trouble", "watch", "fault", "note"];
 const LEASE_ENDS = { "expired-lease": "expires", "revoked-lease": "is revoked" };
 let showsRaft = !IS_SERVICE;
 
@@ -133,9 +133,8 @@ function eventsOf(instance) {
     ...instance.leases.filter((bar) => LEASE_ENDS[bar.kind])
       .map((bar) => event(bar.to, "lease", `${bar.description}, ${LEASE_ENDS[bar.kind]}`)),
     ...calls.map(({ from, to, member, outcome, description }) => {
-      const isRoutine = outcome === "done" && /^#\d+ LeaseKeepAlive/.test(description);
       const text = `${description} (${memberName(member)}, ${length(to - from)})`;
-      return event(to, isRoutine ? "renewal" : "request", text);
+      return event(to, outcome === "done" ? "request" : "trouble", text);
     }),
     ...watches.flatMap(({ from, to, member, description }) => [
       event(from, "watch", `watches ${description} at ${memberName(member)}`),

@@ -469,7 +469,7 @@ function drawNames(pen) {
     pen.fillText(text, 0, y, NAMES - 8);
   };
 
-  name("leader", lanes.leader + LEADER_BAR / 2, colours.ink, "600 ");
+  name(IS_SERVICE ? "Raft leader" : "leader", lanes.leader + LEADER_BAR / 2, colours.ink, "600 ");
   if (hasOutageLane()) name("outages", lanes.outages + OUTAGE / 2, colours.outage, "600 ");
   if (data.faults.length) name("faults", lanes.faults + FAULT / 2, colours.fault, "600 ");
   if (notes.length) name("notes", lanes.notes + FAULT / 2, colours.ink, "600 ");

@@ -282,8 +282,11 @@ function fillLegend() {
   const requests = Object.entries(OUTCOMES)
     .filter(([name]) => data.calls.some((call) => call.outcome === name))
     .map(([name, text]) => [text, STRIPES[name] ? hatched(colours[STRIPES[name]]) : colours[name]]);
+  const hasExpiry = data.instances.flatMap((instance) => instance.leases)
+    .some((lease) => lease.kind === "expired-lease");
   element("legend").replaceChildren(
-    ...legendGroup("Members", members), ...legendGroup("Requests", requests));
+    ...legendGroup("Members", members), ...legendGroup("Requests", requests),
+    ...legendGroup("Leases", hasExpiry ? [["expires", colours.outage]] : []));
 }
 
 // The columns of the list are as wide as the longest time and the longest name.
@@ -308,7 +311,8 @@ const actions = {
   broken: () => {
     if (!data.violation) return;
     choose(listed.findIndex((event) => event.kind === "violation"));
-    show(...violationPeriod());
+    const { at } = data.violation;
+    show(...showsRaft ? violationPeriod() : [at - 5e6, at + 5e5]);
   },
   outage: () => {
     if (!data.outages.length) return;

@@ -67,7 +67,7 @@ pub fn record(
         calls,
         watches: histories
             .flat_map(|history| &history.streams)
-            .map(|stream| watch(event_log, stream))
+            .map(|stream| watch(event_log, stream, end))
             .collect(),
         violation: violation.map(|violation| GuaranteeViolation {
             guarantee: format!("{:?}", violation.guarantee),
@@ -132,8 +132,8 @@ fn separate_concurrent_calls(calls: &mut [Call]) {
     }
 }
 
-/// The messages of one watch stream, with their times.
-fn watch(event_log: &EventLog, stream: &Stream) -> Watch {
+/// The messages of one watch stream, with their times. An open stream lasts until `end`.
+fn watch(event_log: &EventLog, stream: &Stream, end: Nanos) -> Watch {
     let Context { client, member, called_at, returned_at, .. } = stream.context;
     let description = match stream.requests.first() {
         Some((_, RequestUnion::CreateRequest(create))) => {
@@ -144,6 +144,8 @@ fn watch(event_log: &EventLog, stream: &Stream) -> Watch {
         }
         _ => String::new(),
     };
+    // The stream of a user's client has no last log index until it ends.
+    let is_open = stream.context.window.last == u64::MAX;
     Watch {
         watcher: match event_log.client_names.get(&client) {
             Some(name) => format!("{name} watch"),
@@ -151,7 +153,7 @@ fn watch(event_log: &EventLog, stream: &Stream) -> Watch {
         },
         member,
         opened: called_at,
-        closed: returned_at.unwrap_or(called_at),
+        closed: if is_open { end } else { returned_at.unwrap_or(called_at) },
         deliveries: stream
             .responses
             .iter()
