@@ -34,6 +34,12 @@ pub(crate) fn run(sh: &Shell) -> Result {
     let test = || cmd!(sh, "cargo test").env("MADSIM_TEST_NUM", "6");
     test().args(["--", "--skip", "buggy"]).run()?;
 
+    let hang = cmd!(sh, "cargo test --test channel watchdog -- --ignored").ignore_status();
+    let hang = hang.env("DETCD_SCENARIO_WATCHDOG_SECONDS", "1").read_stderr()?;
+    if !hang.contains("repeat: MADSIM_TEST_SEED=0") {
+        return Err(format!("the watchdog has not named the seed:\n{hang}").into());
+    }
+
     // The buggy version must fail, and the report's command must repeat that failure.
     let report = test().arg("buggy").ignore_status().read()?;
     let field = |name: &str| {

@@ -47,3 +47,18 @@ fn authentication_and_streams_work() {
         eventually(secs(5), async || root.get("app/done").await.unwrap().exists()).await;
     });
 }
+
+#[test]
+#[ignore = "it ends the test process"]
+fn watchdog_names_the_seed_of_a_busy_loop() {
+    async fn spin(_: Channel) -> Result<(), Error> {
+        loop {
+            std::hint::spin_loop();
+        }
+    }
+
+    Scenario::new().run(async |cluster| {
+        cluster.start_app("alice", spin);
+        sim_scenario::sleep(secs(1)).await;
+    });
+}
