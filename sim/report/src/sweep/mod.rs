@@ -71,8 +71,9 @@ impl Sweep<'static> {
     ///
     /// Fails if the report file belongs to another sweep, or cannot be read or written.
     pub fn run(&self, is_interrupted: &dyn Fn() -> bool) -> Result<Report> {
+        let spawn = |work| thread::Builder::new().spawn(work).expect("failed to spawn a thread");
         let mut workers = Vec::new();
-        let report = self.run_on(&mut |work| workers.push(thread::spawn(work)), is_interrupted)?;
+        let report = self.run_on(&mut |work| workers.push(spawn(work)), is_interrupted)?;
         if !is_interrupted() {
             for worker in workers {
                 worker.join().expect("worker panicked");
