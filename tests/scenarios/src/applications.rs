@@ -37,8 +37,7 @@ fn start_writer(cluster: &Cluster, name: &str) -> (App, impl Fn() -> u64 + use<>
 
 async fn write_forever(channel: Channel, puts: Arc<AtomicU64>) -> Result<(), Status> {
     loop {
-        if let Some(response) = timeout(secs(1), call(&channel, put("k"))).await {
-            response?;
+        if let Some(Ok(_)) = timeout(secs(1), call(&channel, put("k"))).await {
             puts.fetch_add(1, Relaxed);
         }
         sleep(millis(100)).await;

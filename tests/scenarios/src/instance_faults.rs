@@ -6,8 +6,13 @@ use detcd_proto::etcdserverpb::watch_client::WatchClient;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use futures::channel::mpsc;
 use futures::{FutureExt, StreamExt, stream};
+use sim_cluster::network::addresses::client_address;
+use sim_cluster::network::http;
 use sim_scenario::*;
 use std::time::Duration;
+
+/// A request fails if it is sent while hyper is still closing a broken connection.
+const CLOSING_TIME: Duration = millis(10);
 
 /// Runs `main` as an application under `faults`, until it has finished.
 async fn run_under<F: Future<Output = ()> + 'static>(
@@ -57,6 +62,7 @@ fn lost_response_is_that_of_a_committed_write() {
             assert_eq!(rejected.unwrap_err().code(), Code::NotFound);
 
             call(&channel, put("k")).await.unwrap_err();
+            sleep(CLOSING_TIME).await;
             assert_eq!(version(&channel, "k").await, 1);
             call(&channel, put("k")).await.unwrap();
         })
@@ -116,6 +122,7 @@ fn broken_watch_resumes_after_a_compaction() {
         let app = run_under(&cluster, &[], async |channel| {
             let mut first = watch(&channel, 2).await;
             while first.message().await.is_ok() {}
+            sleep(CLOSING_TIME).await;
 
             let mut second = watch(&channel, 2).await;
             while second.message().await.unwrap().unwrap().compact_revision == 0 {}
@@ -154,5 +161,23 @@ fn fault_on_an_unknown_instance_is_rejected() {
     Scenario::new().run(async |cluster| {
         let fault = InstanceFault { instance: Some("bob".into()), ..InstanceFault::default() };
         run_under(&cluster, &[Fault::PauseInstance(fault)], async |_| {}).await;
+    });
+}
+
+#[test]
+fn faults_also_hit_json_over_http1() {
+    async fn post(path: &str) -> bool {
+        let body = tonic::body::Body::new(r#"{"key": "aw=="}"#.to_string());
+        let request = hyper::Request::post(path).body(body).unwrap();
+        http::http1(client_address(0))(request).await.is_ok_and(|it| it.status() == 200)
+    }
+
+    Scenario::new().run(async |cluster| {
+        run_under(&cluster, &[Fault::LoseResponse(InstanceFault::default())], async |_| {
+            assert!(post("/v3/kv/range").await);
+            assert!(!post("/v3/kv/put").await);
+        })
+        .await;
+        assert!(cluster.client(0).get("k").await.unwrap().exists());
     });
 }
