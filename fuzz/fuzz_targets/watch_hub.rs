@@ -84,7 +84,6 @@ impl World {
                 let budget = StepBudget {
                     changes: 1 + usize::from(a % 8),
                     items: 1 + usize::from(b % 8),
-                    ..StepBudget::default()
                 };
                 self.hub.catch_up(&self.store, budget);
             }

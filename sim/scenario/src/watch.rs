@@ -118,7 +118,7 @@ impl Watch {
     }
 
     /// Requests a progress notification, and returns its revision. Events that precede it remain
-    /// available from [`next`](Self::next). As in etcd, a lagging watcher gets no notification.
+    /// available from [`next`](Self::next). It arrives once all watchers have caught up.
     pub async fn progress(&mut self) -> Result<i64, Error> {
         // Skip notifications that answer earlier requests.
         while !self.responses.is_empty() {

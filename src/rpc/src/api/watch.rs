@@ -132,27 +132,32 @@ impl WatchStream {
             // it.
             let mut next = None;
             let polled = self.session.poll_next(cx, &mut |batch| {
-                next = Some(batch);
-                self.permit.try_reserve(encoding_bytes(&self.permit, batch))
+                let is_reserved = self.permit.try_reserve(encoding_bytes(&self.permit, batch));
+                next = Some((batch, is_reserved));
+                is_reserved
             });
+
+            // Each response replaces the reservation, so events that are still being read from disk
+            // need a charge of their own.
+            let reserved_bytes = if polled.is_ready() { 0 } else { self.permit.data_bytes() };
+            let loading_bytes = self.session.loading_bytes().saturating_sub(reserved_bytes);
 
             match (polled, next) {
                 // There are events, but no memory for them yet.
-                (Poll::Pending, Some(batch)) => {
-                    self.charge_buffered(batch.queued_bytes);
+                (Poll::Pending, Some((batch, false))) => {
+                    self.charge_buffered(batch.queued_bytes.max(loading_bytes));
                     let permit = self.permit.clone();
                     let wait = async move { permit.wait_for(encoding_bytes(&permit, batch)).await };
                     self.reservation = Some((batch, wait.boxed()));
                 }
                 // The remaining fragments are still queued, so they stay charged.
-                (Poll::Ready(Some(Ok(response))), batch) if response.fragment => {
-                    self.charge_buffered(
-                        batch.map_or(self.buffered_bytes, |batch| batch.queued_bytes),
-                    );
+                (Poll::Ready(Some(Ok(response))), next) if response.fragment => {
+                    let first = next.map(|(batch, _)| batch.queued_bytes + loading_bytes);
+                    self.charge_buffered(first.unwrap_or(self.buffered_bytes));
                     return Poll::Ready(Some(Ok(response)));
                 }
                 (polled, _) => {
-                    self.charge_buffered(0);
+                    self.charge_buffered(loading_bytes);
                     return polled;
                 }
             }
@@ -195,13 +200,7 @@ impl WatchStream {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create_watcher(&create),
             Some(RequestUnion::CancelRequest(cancel)) => self.session.cancel(cancel.watch_id),
-            Some(RequestUnion::ProgressRequest(_)) => {
-                self.session.request_progress();
-
-                // The request visits every watcher of the stream, so a large stream yields sooner.
-                let (watchers, _) = self.session.watchers();
-                self.requests_taken += watchers / REQUESTS_AT_ONCE.get();
-            }
+            Some(RequestUnion::ProgressRequest(_)) => self.session.request_progress(),
             // A request from a newer API version. etcd ignores it too.
             None => {}
         }

@@ -120,11 +120,6 @@ impl Admission {
         self.with_state(|state| state.budget.bytes)
     }
 
-    /// The memory limit for a single RPC, in bytes.
-    pub(crate) fn call_bytes_max(&self) -> usize {
-        self.with_state(|state| state.call_bytes_max())
-    }
-
     /// Whether RPCs are waiting for memory while buffers use over a quarter of the budget.
     pub(crate) fn is_backed_up(&self) -> bool {
         self.with_state(|state| state.budget.is_backed_up())

@@ -290,7 +290,7 @@ impl Permit {
 impl Permit {
     /// Returns this RPC's `Charge::Data` without locking.
     #[inline]
-    pub(crate) fn data_bytes(&self) -> usize {
+    pub fn data_bytes(&self) -> usize {
         self.0.as_ref().map_or(0, |inner| inner.shared.data_bytes.load(Ordering::Relaxed))
     }
 

@@ -19,7 +19,7 @@ use crate::data_files::table::{DataFileTable, to_position};
 use crate::integrity::quarantine::Quarantine;
 use crate::lifecycle::{Lifecycle, StopReason};
 use crate::pacing::CheckpointSchedule;
-use crate::state::{Repairs, State, Watchers, Writer};
+use crate::state::{Repairs, State, Writer};
 use crate::transport::streams::Peers;
 use detcd_env::Threshold;
 use detcd_env::{recorder, yield_now};
@@ -49,7 +49,6 @@ pub(crate) struct Repairer {
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) quarantine: Arc<Quarantine>,
-    pub(crate) watchers: Arc<Watchers>,
     pub(crate) checkpoints: Arc<CheckpointSchedule>,
     pub(crate) files: Arc<DataFileTable>,
     pub(crate) peers: Arc<Peers>,
@@ -80,7 +79,6 @@ impl Repairer {
 
             // Let readers and watchers retry, and the checkpointer replace the repaired files.
             corruption.end_round();
-            self.watchers.wake();
             self.checkpoints.wake();
             if missing_values == 0 {
                 pause = self.context.settings.election_timeout;

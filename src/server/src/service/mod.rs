@@ -24,6 +24,7 @@ mod queue_key;
 pub(crate) mod space_alarm;
 mod trusted_state;
 mod watch;
+pub(crate) mod watch_loads;
 mod write_admission;
 mod write_memory;
 

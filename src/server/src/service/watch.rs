@@ -1,11 +1,10 @@
 //! Client watch streams, and the task that catches up lagging watchers.
 
 use super::trusted_state::TrustedState;
+use super::watch_loads::{LoadTask, Loader};
 use crate::admission::Admission;
 use crate::consensus::RaftStatus;
 use crate::context::Context;
-use crate::data_files::block_reader::NeededBlocks;
-use crate::data_files::table::DataFileTable;
 use crate::lifecycle::Lifecycle;
 use crate::state::{HubGuard, Watchers};
 use detcd_env::Threshold;
@@ -14,8 +13,9 @@ use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_proto::{Error, Result};
 use detcd_state::auth::Identity;
 use detcd_state::watch::{Batch, HubStats, Owner, StepBudget, StreamId, rejection};
+use futures::FutureExt;
 use futures::future::BoxFuture;
-use std::convert::Infallible;
+use std::cell::Cell;
 use std::sync::Arc;
 use std::task::{self, Poll, ready};
 use std::time::Duration;
@@ -43,6 +43,10 @@ pub struct WatchSession {
     /// Completes with the reason when the stream must end.
     end_reason: BoxFuture<'static, Error>,
     ended: bool,
+    /// Reads the values of the next events that need the disk.
+    load: Option<LoadTask>,
+    /// See `loading_bytes`.
+    loading_bytes: usize,
 }
 
 /// Opens watch streams and catches up lagging watchers.
@@ -52,7 +56,7 @@ pub struct WatchService {
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) watchers: Arc<Watchers>,
-    pub(crate) files: Arc<DataFileTable>,
+    pub(crate) loader: Arc<Loader>,
     pub(crate) admission: Arc<Admission>,
     /// Rate-limits log lines about watchers canceled for lack of memory.
     pub(crate) cancellations: RateLimiter,
@@ -74,13 +78,21 @@ impl WatchService {
 
         let lifecycle = self.lifecycle.clone();
         let end_reason = Box::pin(async move { lifecycle.closing().await });
-        Ok(WatchSession { service: self.clone(), stream, generation, end_reason, ended: false })
+        Ok(WatchSession {
+            service: self.clone(),
+            stream,
+            generation,
+            end_reason,
+            ended: false,
+            load: None,
+            loading_bytes: 0,
+        })
     }
 
     /// Sends events to lagging watchers, sends progress notifications and works off the hub's
     /// backlog until the server stops. Yields between steps, with writers going first.
     pub async fn catch_up(self: Arc<Self>) {
-        // Catch-up may wait for the disk, which must not delay the other two.
+        // Catch-up may pause for a long time, which must not delay the other two.
         futures::future::join3(self.run_progress_timer(), self.run_backlog(), self.run_catch_up())
             .await;
     }
@@ -137,35 +149,8 @@ impl WatchService {
     /// counts too.
     async fn catch_up_all(&self) {
         let mut pacer = None;
-        let mut needed_blocks = NeededBlocks::default();
-        while self.catch_up_step(&mut needed_blocks).await {
+        while self.step() {
             self.pause_after_step(&mut pacer).await;
-        }
-
-        // The last step may have failed on a corrupt value, which other watchers may not need.
-        self.catch_up_from_memory(&mut pacer).await;
-    }
-
-    /// Serves every lagging watcher whose next events can be read without waiting for the disk.
-    async fn catch_up_from_memory(&self, pacer: &mut Option<Pacer>) {
-        let mut lowest = 0;
-        loop {
-            let Some(from) = self.watchers.hub().next_behind(lowest) else { return };
-            // If the step can't continue, for example at a value on disk, move on to later
-            // watchers.
-            if !self.step(Some(from)) {
-                lowest = from + 1;
-            }
-            self.pause_after_step(pacer).await;
-        }
-    }
-
-    /// Keeps serving the other lagging watchers while a disk read is slow. Never completes.
-    async fn catch_up_during_fetch(&self) -> Infallible {
-        let mut pacer = None;
-        loop {
-            self.context.clock.sleep(CHECK_MIN).await;
-            self.catch_up_from_memory(&mut pacer).await;
         }
     }
 
@@ -209,36 +194,12 @@ impl WatchService {
         stats
     }
 
-    /// Runs one catch-up step, fetching the blocks it needs from disk. Returns whether there is
-    /// more to do.
-    async fn catch_up_step(&self, needed_blocks: &mut NeededBlocks) -> bool {
-        loop {
-            let more = self.files.attempt(needed_blocks, || self.step(None));
-            if more {
-                // This attempt made progress, so the blocks it read are no longer needed.
-                needed_blocks.release();
-            }
-            if !needed_blocks.has_missing_blocks() {
-                return more;
-            }
-            tokio::select! {
-                biased;
-                () = self.files.fetch(needed_blocks) => {}
-                never = self.catch_up_during_fetch() => match never {},
-            }
-        }
-    }
-
     /// Reads a bounded amount of history for lagging watchers. Returns whether there is more to do.
-    /// See `StepBudget` for `from`.
-    fn step(&self, from: Option<i64>) -> bool {
+    fn step(&self) -> bool {
         // Quarantine has already canceled all watchers.
         let Ok(state) = self.trusted.read() else { return false };
         let changes = self.context.settings.limits.catch_up_changes;
-        // Use only half of the per-RPC memory limit, because encoding copies the values.
-        let prev_bytes = self.admission.call_bytes_max() / 2;
-        let budget = StepBudget { changes, prev_bytes, from, ..StepBudget::default() };
-        self.watchers.hub().catch_up(&state.store, budget)
+        self.watchers.hub().catch_up(&state.store, StepBudget { changes, ..StepBudget::default() })
     }
 }
 
@@ -320,6 +281,12 @@ impl WatchSession {
         self.hub().is_some_and(|hub| hub.is_congested(self.stream))
     }
 
+    /// The size of the events that were being read from disk at the last poll. `has_memory` has
+    /// agreed to them, but other responses may be sent before them.
+    pub fn loading_bytes(&self) -> usize {
+        self.loading_bytes
+    }
+
     /// Polls for the next response. The stream ends after an error. See `Hub::poll_next` for
     /// `has_memory`.
     pub fn poll_next(
@@ -365,13 +332,49 @@ impl WatchSession {
     /// The stream's next response, if any, and whether any watcher lags behind. Returns `None` if
     /// the hub has ended this stream.
     fn poll_hub(
-        &self,
-        cx: &task::Context<'_>,
+        &mut self,
+        cx: &mut task::Context<'_>,
         has_memory: &mut dyn FnMut(Batch) -> bool,
     ) -> Option<(Option<WatchResponse>, bool)> {
-        let mut hub = self.hub()?;
-        let response = hub.poll_next(self.stream, cx.waker(), has_memory);
-        Some((response, hub.is_behind()))
+        let is_refused = Cell::new(false);
+        let has_memory = &mut |batch| {
+            is_refused.set(!has_memory(batch));
+            !is_refused.get()
+        };
+
+        loop {
+            let polled = self.load.as_mut().map(|load| load.poll_unpin(cx));
+            let finished = if let Some(Poll::Ready(finished)) = polled {
+                self.load = None;
+                Some(finished)
+            } else {
+                None
+            };
+
+            let stream = self.stream;
+            let mut hub = self.hub()?;
+            if let Some((load, outcome)) = finished {
+                hub.finish_load(stream, load, outcome);
+            }
+
+            // A load starts before other responses are sent, because those may never run out.
+            let can_load = self.load.is_none();
+            if can_load && let Some(load) = hub.start_load(stream, has_memory) {
+                // The state is locked before the hub.
+                drop(hub);
+                self.load = Some(self.service.loader.start(load));
+                continue;
+            }
+
+            let response =
+                if is_refused.get() { None } else { hub.poll_next(stream, cx.waker(), has_memory) };
+            if response.is_some() || is_refused.get() || !can_load || !hub.can_start_load(stream) {
+                let (is_behind, loading_bytes) = (hub.is_behind(), hub.loading_bytes(stream));
+                drop(hub);
+                self.loading_bytes = loading_bytes;
+                return Some((response, is_behind));
+            }
+        }
     }
 
     /// The next response, for callers that do not need a `Stream`.

@@ -4,6 +4,7 @@ use super::handles::{Handles, ServiceHandles};
 use crate::checkpoints::snapshots::Snapshots;
 use crate::handle::{Handle, Internals};
 use crate::peer_service::PeerService;
+use crate::service::watch_loads::Loader;
 use crate::service::{
     AuthService, ClusterService, Defragmenter, ElectionService, KeyQueues, KvService, LeaseService,
     LockService, MaintenanceService, WatchService,
@@ -99,7 +100,11 @@ impl Handles {
             status: self.status.clone(),
             lifecycle: self.lifecycle.clone(),
             watchers: self.watchers.clone(),
-            files: self.files.clone(),
+            loader: Arc::new(Loader {
+                clock: self.context.clock.clone(),
+                trusted: self.trusted_state(),
+                files: self.files.clone(),
+            }),
             admission: self.admission.clone(),
             cancellations: RateLimiter::default(),
         }

@@ -223,7 +223,6 @@ impl Handles {
             status: self.status.clone(),
             lifecycle: self.lifecycle.clone(),
             quarantine: self.quarantine.clone(),
-            watchers: self.watchers.clone(),
             checkpoints: self.checkpoints.clone(),
             files: self.files.clone(),
             peers: self.peers.clone(),

@@ -7,10 +7,12 @@ use detcd_proto::mvccpb::KeyValue;
 pub struct Change {
     /// The version that was written; a delete has only `key` and `mod_revision`.
     pub kv: KeyValue,
+    /// Set if the value of `kv` is on disk and was left empty, which happens only in the history.
+    pub cold_value: Option<ColdValue>,
     /// The version that this change replaced or deleted, if there was one.
     pub prev: Option<KeyValue>,
     /// Set if the value of `prev` is on disk and was left empty, so that writes avoid unnecessary
-    /// disk reads. Call `Store::fill_prev` to load it.
+    /// disk reads.
     pub cold_prev: Option<ColdValue>,
     /// True for a delete.
     pub deleted: bool,
@@ -28,11 +30,6 @@ pub struct ColdValue {
 }
 
 impl Change {
-    /// The length of the previous value, if it has yet to be read.
-    pub(crate) fn cold_prev_bytes(&self) -> usize {
-        self.cold_prev.map_or(0, |cold| cold.len as usize)
-    }
-
     /// The lease that the key was attached to before this change; 0 for none.
     pub(crate) fn prev_lease(&self) -> i64 {
         self.prev.as_ref().map_or(0, |prev| prev.lease)

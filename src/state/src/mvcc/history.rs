@@ -4,7 +4,6 @@ use crate::mvcc::change::{Change, ColdValue, HistoryChunk};
 use crate::mvcc::log::Version;
 use crate::mvcc::store::Store;
 use detcd_env::Threshold;
-use detcd_proto::Result;
 use detcd_proto::mvccpb::KeyValue;
 
 /// Skipping this many changes counts as returning one.
@@ -46,32 +45,25 @@ impl HistoryQuery<'_> {
 }
 
 impl Store {
-    /// Returns the selected changes, up to about `query.max_changes` or `max_bytes`. Only complete
-    /// revisions are read, and the first one may exceed the limits.
+    /// Returns about `query.max_changes` selected changes. Only complete revisions are read, and
+    /// the first one may exceed the limit. Values that are not in memory are left empty.
     ///
     /// History begins at the compact revision and includes all of that revision's changes,
-    /// including tombstones. It excludes older records that survived compaction. As with newly
-    /// applied changes, `prev` values that are not in memory are omitted.
-    ///
-    /// # Errors
-    /// `Unreadable` when a selected value of the first revision can't be read. If a value of a
-    /// later revision can't be read, the result ends before that revision.
-    pub fn history(&self, query: HistoryQuery, max_bytes: usize) -> Result<HistoryChunk> {
+    /// including tombstones. It excludes older records that survived compaction.
+    pub fn history(&self, query: HistoryQuery) -> HistoryChunk {
         let from = query.from.max(self.compacted).max(0);
         let to = query.to.min(self.revision);
         let mut chunk = HistoryChunk { next: from, ..HistoryChunk::default() };
         let mut selected = 0;
         let mut skipped = 0;
-        let mut bytes = 0_usize;
 
         for record in self.log.from(from, 0).take_while(|record| record.main <= to) {
             // From here on, `chunk.next` is the revision that is being read.
             if record.main > chunk.next {
                 chunk.next = record.main;
                 let work = selected + skipped / SKIPPED_PER_CHANGE.get();
-                let is_full = work >= query.max_changes || bytes >= max_bytes;
-                if (work > 0 && is_full) || skipped >= SKIPPED_MAX.get() {
-                    return Ok(chunk);
+                if (work > 0 && work >= query.max_changes) || skipped >= SKIPPED_MAX.get() {
+                    return chunk;
                 }
             }
 
@@ -82,37 +74,32 @@ impl Store {
                 continue;
             }
 
-            match (self.change(record, selection), chunk.revisions.last_mut()) {
-                (Ok(change), Some((main, changes))) if *main == record.main => changes.push(change),
-                (Ok(change), _) => chunk.revisions.push((record.main, vec![change])),
-                (Err(error), _) => {
-                    // Never return a partial revision.
-                    chunk.revisions.pop_if(|(main, _)| *main == record.main);
-                    return if record.main == from { Err(error) } else { Ok(chunk) };
-                }
+            let change = self.change(record, selection);
+            match chunk.revisions.last_mut() {
+                Some((main, changes)) if *main == record.main => changes.push(change),
+                _ => chunk.revisions.push((record.main, vec![change])),
             }
             selected += 1;
-            bytes = bytes.saturating_add(key.len() + record.value.len());
         }
 
         chunk.next = from.max(to + 1);
         chunk.done = true;
-        Ok(chunk)
+        chunk
     }
 
     /// Rebuilds the change that wrote a record.
-    fn change(&self, record: &Version, selection: Selection) -> Result<Change> {
+    fn change(&self, record: &Version, selection: Selection) -> Change {
         let needs_prev = selection == Selection::ChangeAndPrev;
         let (prev, cold_prev) =
             if needs_prev { self.previous_version(record) } else { (None, None) };
-        let kv = if record.tombstone() {
+        let (kv, cold_value) = if record.tombstone() {
             let key = self.keys.bytes(record.key);
-            KeyValue { key, mod_revision: record.main, ..KeyValue::default() }
+            (KeyValue { key, mod_revision: record.main, ..KeyValue::default() }, None)
         } else {
-            self.key_value(record)?
+            self.with_resident_value(record)
         };
         let sub = i64::from(record.sub);
-        Ok(Change { kv, prev, cold_prev, deleted: record.tombstone(), sub })
+        Change { kv, cold_value, prev, cold_prev, deleted: record.tombstone(), sub }
     }
 
     /// The version that a record replaced, unless it is compacted. See `as_prev` for the result.

@@ -51,6 +51,7 @@ mod compare;
 mod count;
 mod crc;
 mod digest;
+pub(crate) mod events;
 mod export;
 pub mod fault_injection;
 mod hash;

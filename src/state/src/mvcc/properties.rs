@@ -2,6 +2,7 @@
 
 use crate::mix::mix;
 use crate::mvcc::change::{Change, RangeResult};
+use crate::mvcc::events::Events;
 use crate::mvcc::history::{HistoryQuery, Selection};
 use crate::mvcc::record::{ColdValues, Location, Value};
 use crate::mvcc::reference_model::{Model, OpResult, op_result};
@@ -338,7 +339,7 @@ impl Harness {
             assert_eq!(self.store.live_bytes(), self.lazy.live_bytes(), "between two steps");
             assert_eq!(self.store.hash_kv(0), self.lazy.hash_kv(0), "between two steps");
             let since = self.store.revision() + 1;
-            let history = self.store.history(HistoryQuery::all(since, 1), 1).unwrap();
+            let history = self.store.history(HistoryQuery::all(since, 1));
             assert_eq!((history.revisions.len(), history.done), (0, true), "between two steps");
         };
         let mut response = written.response;
@@ -354,12 +355,25 @@ impl Harness {
         Ok((self.filled(written.changes.to_vec()), op_result(&response.finish())))
     }
 
-    /// Loads the previous values that are on disk, so that the changes can be compared with the
-    /// model's.
-    fn filled(&self, mut changes: Vec<Change>) -> Vec<Change> {
-        let filled = changes.iter_mut().try_for_each(|change| self.store.fill_prev(change));
-        filled.unwrap();
-        changes
+    /// Loads the values that are on disk, so that the changes can be compared with the model's.
+    fn filled(&self, changes: Vec<Change>) -> Vec<Change> {
+        let mut events = Events::with_capacity(changes.len());
+        changes.iter().for_each(|change| events.push(change, true));
+        for step in 0.. {
+            let resume = || events.read_values(&self.store, &mut 10);
+            if self.disk.unreliably(step, resume).unwrap() {
+                break;
+            }
+        }
+
+        let filled = changes.into_iter().zip(events.finish()).map(|(change, event)| Change {
+            kv: event.kv.unwrap(),
+            cold_value: None,
+            prev: event.prev_kv,
+            cold_prev: None,
+            ..change
+        });
+        filled.collect()
     }
 
     /// Checks a range request against the model, both in one call and in chunks.
@@ -531,8 +545,7 @@ impl Harness {
             let mut revisions = Vec::new();
             let mut query = HistoryQuery { from, to: i64::MAX, max_changes, select: &select };
             loop {
-                let seed = query.from.unsigned_abs() as usize;
-                let chunk = self.disk.unreliably(seed, || store.history(query, 500)).unwrap();
+                let chunk = store.history(query);
                 revisions.extend(chunk.revisions);
                 query.from = chunk.next;
                 if chunk.done {

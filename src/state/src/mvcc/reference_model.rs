@@ -165,7 +165,8 @@ impl Model {
             let kv = event.kv.clone().unwrap();
             let prev = event.prev_kv.clone();
             self.entries.push(Entry { sub, kv: kv.clone() });
-            changes.push(Change { deleted: kv.version == 0, kv, prev, cold_prev: None, sub });
+            let deleted = kv.version == 0;
+            changes.push(Change { deleted, kv, cold_value: None, prev, cold_prev: None, sub });
         }
 
         self.revision = self.keys.revision();
@@ -251,6 +252,7 @@ impl Model {
             let prev = ended.filter(|_| visible).map(|other| other.kv.clone());
             let change = Change {
                 kv: entry.kv.clone(),
+                cold_value: None,
                 prev,
                 cold_prev: None,
                 deleted: entry.kv.version == 0,

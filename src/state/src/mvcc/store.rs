@@ -208,20 +208,6 @@ impl Store {
         }
     }
 
-    /// Reads the value of `change.prev` if it was not in memory when the change was made. If a
-    /// compaction has removed that version since then, `change.prev` becomes None.
-    ///
-    /// # Errors
-    /// `Unreadable` when the value lies in a corrupt part of the disk.
-    pub(crate) fn fill_prev(&self, change: &mut Change) -> Result<()> {
-        if change.cold_prev.is_some() {
-            let is_compacted = change.kv.mod_revision <= self.compacted;
-            change.prev = if is_compacted { None } else { self.read_prev(change)? };
-            change.cold_prev = None;
-        }
-        Ok(())
-    }
-
     /// Reads the version that a change replaced, with its value. The revision before it must
     /// not be compacted, or the caller must have pinned it.
     pub(super) fn read_prev(&self, change: &Change) -> Result<Option<KeyValue>> {
@@ -359,7 +345,7 @@ impl Store {
         self.append((main, sub), id, RecordMeta { create_revision, version, lease }, value.clone());
         let key = self.keys.bytes(id);
         let kv = KeyValue { key, create_revision, mod_revision: main, version, value, lease };
-        Change { kv, prev, cold_prev, deleted: false, sub: i64::from(sub) }
+        Change { kv, cold_value: None, prev, cold_prev, deleted: false, sub: i64::from(sub) }
     }
 
     /// Writes a tombstone on a live key as change `sub` of transaction `main`.
@@ -379,7 +365,7 @@ impl Store {
 
         let key = prev.as_ref().expect("the key was live").key.clone();
         let kv = KeyValue { key, mod_revision: main, ..KeyValue::default() };
-        Change { kv, prev, cold_prev, deleted: true, sub: i64::from(sub) }
+        Change { kv, cold_value: None, prev, cold_prev, deleted: true, sub: i64::from(sub) }
     }
 
     /// Adds a new record to the log, and to the store's total size and hash.

@@ -56,8 +56,8 @@ fn compaction_removes_all_records_of_a_deleted_key() {
     while store.compact_step(1) {}
 
     assert_eq!(store.record_count(), 2);
-    assert_eq!(store.history(HistoryQuery::all(3, 10), 1000).unwrap().revisions[0].1[0].prev, None);
-    assert!(store.history(HistoryQuery::all(3, 10), 1000).unwrap().revisions[0].1[0].deleted);
+    assert_eq!(store.history(HistoryQuery::all(3, 10)).revisions[0].1[0].prev, None);
+    assert!(store.history(HistoryQuery::all(3, 10)).revisions[0].1[0].deleted);
 
     // The next compaction removes the tombstone too, which leaves only "l".
     store.compact(4).unwrap();
@@ -211,12 +211,10 @@ fn corrupt_value_blocks_the_response_but_not_the_write() {
         responses.push(written.unwrap().response);
     }
 
-    // The states are equal, although one store can't read the value. The history limits (10
-    // records, 1000 bytes) are too high to matter.
+    // The states are equal, although one store can't read the value.
     assert_eq!(whole.revision(), corrupt.revision());
     assert_eq!(whole.state_hash(), corrupt.state_hash());
     assert_eq!(corrupt.range(&range), Err(Error::Unreadable));
-    assert!(corrupt.history(HistoryQuery::all(2, 10), 1000).is_err());
 
     // The last two responses are those of the corrupt store. They can't be completed yet.
     let mut late = responses.split_off(2);

@@ -49,6 +49,11 @@ impl ValueReads {
         self.0.push(Reverse(ValueRead { main, sub, position }));
     }
 
+    /// Forgets the values for whose position `keep` returns false.
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(usize) -> bool) {
+        self.0.retain(|Reverse(read)| keep(read.position as usize));
+    }
+
     /// Passes values to `each` until all are read or `budget` is spent. The caller must ensure that
     /// the sweep has not removed their records.
     ///

@@ -3,13 +3,13 @@
 
 use crate::mvcc::record::{ColdValues, Location};
 use crate::mvcc::{PendingResponse, Revision, Store, Transaction};
-use crate::watch::{Hub, HubOptions, StepBudget};
+use crate::watch::{Hub, HubOptions, NO_WATCH_ID, StepBudget, StreamId};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use detcd_proto::etcdserverpb::response_op::Response;
 use detcd_proto::etcdserverpb::watch_create_request::FilterType;
 use detcd_proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, WatchCreateRequest,
+    DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, WatchCreateRequest, WatchResponse,
 };
 use detcd_proto::mvccpb::{Event, KeyValue};
 use detcd_proto::{Error, Result};
@@ -127,14 +127,46 @@ impl ColdStore {
         let mut events = Vec::new();
         let mut steps = 0;
         while hub.is_behind() {
-            let budget = StepBudget { changes: 10, ..StepBudget::default() };
-            if !hub.catch_up(&self.store, budget) && hub.is_behind() {
-                self.disk().fetch();
-            }
-            events.extend(std::iter::from_fn(|| hub.next(stream)).flat_map(|next| next.events));
+            hub.catch_up(&self.store, StepBudget { changes: 10, ..StepBudget::default() });
+            events.extend(self.drain(&mut hub, stream).into_iter().flat_map(|next| next.events));
             steps += 1;
         }
         (events, steps)
+    }
+
+    /// Reads all responses of a stream, with their values.
+    fn drain(&self, hub: &mut Hub, stream: StreamId) -> Vec<WatchResponse> {
+        let mut responses = Vec::new();
+        loop {
+            responses.extend(std::iter::from_fn(|| hub.next(stream)));
+            let Some(mut load) = hub.start_load(stream, &mut |_| true) else { return responses };
+            let outcome = loop {
+                match load.resume(&self.store, &mut 500) {
+                    Ok(false) => {}
+                    Err(Error::Unreadable) => self.disk().fetch(),
+                    outcome => break outcome.map(drop),
+                }
+            };
+            hub.finish_load(stream, load, outcome);
+        }
+    }
+
+    /// Updates a key in memory, and publishes the change.
+    fn update(&mut self, hub: &mut Hub, key: Bytes) {
+        let put = self.store.put(&PutRequest { key, ..Default::default() }, &|_| false).unwrap();
+        hub.publish(self.store.revision(), &put.changes);
+    }
+
+    /// A stream with these watchers, whose `created` responses have been read.
+    fn open(&self, requests: &[WatchCreateRequest]) -> (Hub, StreamId) {
+        let options = HubOptions { queue_items: 16, ..HubOptions::default() };
+        let mut hub = Hub::new(options, self.store.revision());
+        let stream = hub.open_stream();
+        for request in requests {
+            hub.create(stream, request, Duration::ZERO);
+            assert!(hub.next(stream).unwrap().created);
+        }
+        (hub, stream)
     }
 }
 
@@ -337,6 +369,66 @@ fn watcher_misses_no_event_while_blocks_are_fetched() {
 
     cold.disk().absent = (0..2 * BLOCKS).collect();
     assert_eq!(cold.watch(&request).0, expected);
+}
+
+#[test]
+fn live_watcher_keeps_its_place_and_loses_only_compacted_previous_values() {
+    let mut cold = ColdStore::new(1);
+    let (mut hub, stream) = cold.open(&[WatchCreateRequest { prev_kv: true, ..watch_all_from(0) }]);
+
+    // These are far more revisions than a slow client could queue.
+    (0..KEYS).for_each(|number| cold.update(&mut hub, key(number)));
+    cold.store.compact(cold.store.revision() - 100).unwrap();
+    assert_eq!((hub.stats().slow_watchers, cold.disk().value_reads), (0, 0));
+
+    let responses = cold.drain(&mut hub, stream);
+    let events = responses.iter().flat_map(|response| &response.events);
+    let has_prev = events.map(|event| event.prev_kv.as_ref().is_some_and(has_its_value));
+    assert!(has_prev.eq((0..KEYS).map(|number| number >= KEYS - 100)));
+}
+
+#[test]
+fn watcher_that_waits_for_the_disk_lets_others_pass_but_not_progress() {
+    let mut cold = ColdStore::new(1);
+    let with_prev = WatchCreateRequest { prev_kv: true, ..watch_all_from(0) };
+    let (mut hub, stream) = cold.open(&[with_prev, watch_all_from(0)]);
+    cold.update(&mut hub, key(0));
+    hub.request_progress(stream);
+
+    assert_eq!(hub.next(stream).unwrap().watch_id, 1);
+    assert_eq!(hub.next(stream), None);
+    let ids = cold.drain(&mut hub, stream).into_iter().map(|response| response.watch_id);
+    assert!(ids.eq([0, NO_WATCH_ID]));
+}
+
+#[test]
+fn replay_that_waits_for_the_disk_does_not_keep_a_live_watcher_parked() {
+    let mut cold = ColdStore::new(1);
+    let (mut hub, stream) = cold.open(&[watch_all_from(2), watch_all_from(0)]);
+    while hub.catch_up(&cold.store, StepBudget::default()) {}
+    (0..100).for_each(|number| cold.update(&mut hub, key(number)));
+
+    let mut live_events = 0;
+    for _ in 0..100 {
+        live_events += std::iter::from_fn(|| hub.next(stream)).flat_map(|it| it.events).count();
+        while hub.catch_up(&cold.store, StepBudget::default()) {}
+    }
+    assert_eq!((live_events, cold.disk().value_reads), (100, 0));
+}
+
+#[test]
+fn replay_is_canceled_once_its_queued_values_are_swept() {
+    let mut cold = ColdStore::new(2);
+    let (mut hub, stream) = cold.open(&[watch_all_from(2)]);
+    hub.catch_up(&cold.store, StepBudget::default());
+    cold.store.compact(cold.store.revision()).unwrap();
+    for _ in 0..10 {
+        cold.store.compact_step(KEYS);
+    }
+
+    assert_eq!(cold.drain(&mut hub, stream), []);
+    hub.catch_up(&cold.store, StepBudget::default());
+    assert_eq!(hub.next(stream).unwrap().compact_revision, cold.store.revision());
 }
 
 /// A rebuild replaces a corrupt store, whose records the new one may not have.

@@ -1,14 +1,10 @@
 //! Checks that the work of each hub operation is bounded, or linear in the number of watchers.
 
-use super::history::{History, Revisions};
 use super::model::ModelStore;
 use super::{Hub, HubOptions, StepBudget, StreamId};
-use crate::mvcc::{Change, ColdValue, HistoryQuery};
 use bytes::Bytes;
-use detcd_proto::Result;
 use detcd_proto::etcdserverpb::WatchCreateRequest;
 use detcd_proto::etcdserverpb::watch_create_request::FilterType;
-use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Wake, Waker};
@@ -237,56 +233,23 @@ fn lagging_watchers_catch_up_in_bounded_steps() {
     assert_eq!(hub.stats().slow_watchers, 0);
 }
 
-/// A history whose previous values are all on disk. It counts the requests to read one.
-#[derive(Default)]
-struct ColdHistory {
-    store: ModelStore,
-    reads: Cell<usize>,
-}
-
-impl History for ColdHistory {
-    fn compact_revision(&self) -> i64 {
-        self.store.compact_revision()
-    }
-
-    fn history(&self, query: HistoryQuery) -> Result<Revisions> {
-        let mut revisions = self.store.history(query)?;
-        for revision in &mut revisions.selected {
-            for change in Arc::make_mut(&mut revision.changes) {
-                change.cold_prev = Some(ColdValue { sub: 0, len: 0 });
-            }
-        }
-        Ok(revisions)
-    }
-
-    fn complete(&self, change: &mut Change) -> Result<()> {
-        self.reads.set(self.reads.get() + 1);
-        change.cold_prev = None;
-        Ok(())
-    }
-}
-
 #[test]
-fn catching_up_does_not_visit_each_previous_value_for_each_watcher() {
-    let count = 100;
-    let mut hub = Hub::new(HubOptions { queue_bytes: usize::MAX, ..HubOptions::default() }, 1);
-    let mut history = ColdHistory::default();
-
-    // Revision 3 overwrites all keys, so each of its changes has a previous value.
-    put(&mut hub, &mut history.store, 0..count);
-    put(&mut hub, &mut history.store, 0..count);
-    let stream = watch(&mut hub, count, |number| WatchCreateRequest {
-        start_revision: 3,
-        prev_kv: true,
-        ..from_key(number)
-    });
-
-    while hub.is_behind() {
-        hub.catch_up(&history, StepBudget::default());
-        // Reading them separately for each watcher would take about `count * count / 2` reads.
-        assert!(history.reads.take() <= 10 * count);
+fn stalled_streams_do_not_each_queue_a_large_revision() {
+    let options = HubOptions { all_queues_bytes: 1 << 20, ..HubOptions::default() };
+    let mut hub = Hub::new(options, 1);
+    let mut store = ModelStore::default();
+    for number in 0..100 {
+        let stream = hub.open_stream();
+        hub.create(stream, &WatchCreateRequest { key: key(number), ..same_key(0) }, Duration::ZERO);
+        hub.next(stream);
     }
-    assert_eq!(std::iter::from_fn(|| hub.next(stream)).count(), count);
+
+    let value = Bytes::from(vec![0; 1 << 20]);
+    for number in 0..100 {
+        let revision = store.write(&[(key(number), Some(value.clone()))]).unwrap();
+        hub.publish(revision.main, &revision.changes);
+    }
+    assert_eq!(hub.stats().pending, 1);
 }
 
 /// Later events wait for the notification, so it must not wait for the cancellations.

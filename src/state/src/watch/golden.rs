@@ -84,11 +84,7 @@ impl goldenscript::Runner for Script {
             Command::Install => self.hub.skip_to(self.store.revision()),
             Command::Compact(revision) => self.store.compact(*revision),
             Command::Step(changes) => {
-                let budget = StepBudget {
-                    changes: changes.unwrap_or(1000),
-                    items: 1000,
-                    ..StepBudget::default()
-                };
+                let budget = StepBudget { changes: changes.unwrap_or(1000), items: 1000 };
                 out = format!("more={}", self.hub.catch_up(&self.store, budget));
             }
             Command::Tick(seconds) => {

@@ -1,13 +1,7 @@
 //! Reads older events, for watchers that start in the past or have fallen behind.
 
 use crate::mvcc::{Change, HistoryQuery, Jump, Store};
-use detcd_env::Threshold;
-use detcd_proto::Result;
 use std::sync::Arc;
-
-/// The maximum value bytes returned by one history read.
-pub(super) const READ_BYTES_MAX: Threshold =
-    Threshold::new("history/stretch-bytes-max", 4 << 20, 64);
 
 /// The changes of one revision, in the order in which they were made.
 #[derive(Clone, Debug)]
@@ -37,24 +31,9 @@ pub trait History {
         &[]
     }
 
-    /// Reads complete revisions, and returns the changes that `query` selects.
-    ///
-    /// A small request can delete gigabytes, so a revision with too many previous values on disk is
-    /// returned alone and without them. Its changes have `cold_prev` set.
-    ///
-    /// # Errors
-    ///
-    /// Returns `Unreadable` if a selected value in the first revision can't currently be read.
-    fn history(&self, query: HistoryQuery) -> Result<Revisions>;
-
-    /// Loads a change's missing previous value.
-    ///
-    /// # Errors
-    ///
-    /// Returns `Unreadable` if the value can't currently be read.
-    fn complete(&self, _change: &mut Change) -> Result<()> {
-        Ok(())
-    }
+    /// Reads complete revisions, and returns the changes that `query` selects. Values that are on
+    /// disk are left empty.
+    fn history(&self, query: HistoryQuery) -> Revisions;
 }
 
 impl History for Store {
@@ -67,32 +46,13 @@ impl History for Store {
         &Store::jumps(self).completed
     }
 
-    fn history(&self, query: HistoryQuery) -> Result<Revisions> {
-        let chunk = Store::history(self, query, READ_BYTES_MAX.get())?;
-        let mut selected = Vec::with_capacity(chunk.revisions.len());
-        let mut prev_bytes = 0;
-        for (main, mut changes) in chunk.revisions {
-            prev_bytes += changes.iter().map(Change::cold_prev_bytes).sum::<usize>();
-            // Stop before reading too much from disk. If the first revision alone is too large,
-            // return it without its previous values.
-            if prev_bytes > READ_BYTES_MAX.get() {
-                if !selected.is_empty() {
-                    return Ok(Revisions { selected, last: main - 1 });
-                }
-                selected.push(Revision { main, changes: Arc::new(changes) });
-                return Ok(Revisions { selected, last: main });
-            }
-
-            match changes.iter_mut().try_for_each(|change| self.fill_prev(change)) {
-                Ok(()) => selected.push(Revision { main, changes: Arc::new(changes) }),
-                Err(error) if main == query.from => return Err(error),
-                Err(_) => return Ok(Revisions { selected, last: main - 1 }),
-            }
-        }
-        Ok(Revisions { selected, last: chunk.next - 1 })
-    }
-
-    fn complete(&self, change: &mut Change) -> Result<()> {
-        self.fill_prev(change)
+    fn history(&self, query: HistoryQuery) -> Revisions {
+        let chunk = Store::history(self, query);
+        let selected = chunk.revisions.into_iter().map(|(main, mut changes)| {
+            // A queued revision is charged for its changes, and not for spare capacity.
+            changes.shrink_to_fit();
+            Revision { main, changes: Arc::new(changes) }
+        });
+        Revisions { selected: selected.collect(), last: chunk.next - 1 }
     }
 }

@@ -1,6 +1,6 @@
 //! Checks the invariants that `Stream` and `Watcher` document.
 
-use super::stream::{Outgoing, Stream};
+use super::stream::Stream;
 use super::watcher::{Watcher, WatcherState};
 
 /// Streams with more than this many watchers and queued items are too expensive to check.
@@ -15,15 +15,19 @@ impl Stream {
         }
 
         let mut queued = 0;
+        let mut uncounted = 0;
         let mut queued_bytes = 0;
+        let mut unsynced = 0;
         for slot in self.ids.values() {
             let watcher = watchers[*slot as usize].as_ref().expect("each ID has a watcher");
             let pending = watcher.pending.iter();
             queued += pending.len();
+            uncounted += pending.clone().filter(|item| item.waits_for_disk).count();
             queued_bytes += watcher.pending_bytes;
+            unsynced += usize::from(watcher.state != WatcherState::Synced);
             assert_eq!(
                 watcher.pending_bytes,
-                pending.clone().map(|item| item.size_bytes).sum::<usize>()
+                pending.clone().map(|item| item.charged_bytes).sum::<usize>()
             );
 
             let is_ordered =
@@ -31,16 +35,16 @@ impl Stream {
             assert!(is_ordered, "a watcher would get a revision twice, or out of order");
             assert_eq!(self.parked.contains(slot), watcher.state == WatcherState::Parked);
 
-            let turns = self.outbox.iter().chain(&self.held).filter(
-                |entry| matches!(entry, Outgoing::Events(_, serial) if *serial == watcher.serial),
-            );
+            let loading = self.loading.as_ref().map(|loading| &loading.watcher);
+            let turns = self.turns.iter().chain(&self.held).chain(&self.cold).chain(loading);
             assert_eq!(
-                turns.count(),
-                usize::from(!watcher.pending.is_empty()),
+                turns.filter(|turn| turn.serial == watcher.serial).count(),
+                usize::from(watcher.is_announced && watcher.has_output()),
                 "send queue count mismatch"
             );
         }
-        assert_eq!(queued, self.queued);
+        assert_eq!((queued, uncounted), (self.queued, self.uncounted));
         assert_eq!(queued_bytes, self.queued_bytes);
+        assert!(unsynced <= self.progress_blockers, "progress would cover a lagging watcher");
     }
 }

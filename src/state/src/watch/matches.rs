@@ -4,39 +4,83 @@
 //! enumerated while the write is applied. Once the changes are sorted by key, however, those in any
 //! key range are adjacent. Each watcher gets only their bounds, and its events are enumerated when
 //! its response is built.
+//!
+//! A watcher's bounds keep the whole revision in memory, however, and its queue is charged for
+//! that. If it needs only a small part, it therefore gets a copy of that part instead.
 
 use super::ranges::{End, RangeIndex, Slot, Slots};
 use super::watcher::{Hits, Item, Watcher, encoded_bytes};
-use crate::mvcc::Change;
+use crate::mvcc::{Change, ColdValue};
 use crate::work::WorkCounter;
+use detcd_env::Threshold;
+use detcd_proto::mvccpb::KeyValue;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+
+/// The copies for all watchers together visit each change at most this many times on average.
+const COPY_PASSES_MAX: Threshold = Threshold::new("matches/copy-passes-max", 4, 0);
+/// A copy is made only if it saves more than its own size plus this many bytes.
+const COPY_SAVING_BYTES_MIN: Threshold = Threshold::new("matches/copy-saving-bytes-min", 512, 0);
+
+/// The sizes of some versions in a response, by where their bytes are now.
+#[derive(Clone, Copy, Default)]
+struct Sizes {
+    resident_bytes: usize,
+    cold_bytes: usize,
+}
+
+impl Sizes {
+    fn add(&mut self, kv: &KeyValue, cold: Option<ColdValue>) {
+        self.resident_bytes += encoded_bytes(kv);
+        self.cold_bytes += cold.map_or(0, |cold| cold.len as usize);
+    }
+
+    fn add_difference(&mut self, start: Sizes, end: Sizes) {
+        self.resident_bytes += end.resident_bytes - start.resident_bytes;
+        self.cold_bytes += end.cold_bytes - start.cold_bytes;
+    }
+}
 
 /// Sums over a run of changes.
 #[derive(Clone, Copy, Default)]
 struct Totals {
     count: usize,
-    bytes: usize,
-    prev_bytes: usize,
-    cold_prev_count: usize,
+    written: Sizes,
+    previous: Sizes,
 }
 
-/// The watchers whose ranges contain a key that one revision has changed.
+/// What a watcher needs of a revision: its bounds, and whether it wants puts, deletes and previous
+/// versions.
+type Need = (u32, u32, [bool; 3]);
+
+/// Builds the items of one revision.
 ///
 /// A *position* is an index into the revision's changes sorted by key.
-pub(super) struct Matches {
+pub(super) struct Matches<'a> {
+    revision: i64,
+    changes: &'a Arc<Vec<Change>>,
     /// See `Hits::order`.
     order: Option<Arc<[u32]>>,
-    /// Each matching watcher, with the positions of the changes in its range.
-    pub(super) watchers: Vec<(Slot, Range<u32>)>,
-    /// For each bound in `watchers`, the totals of the puts and of the deletes before it.
+    /// For each bound of a watcher, the totals of the puts and of the deletes before it.
     totals_before: BTreeMap<u32, [Totals; 2]>,
+    /// The memory that `changes` and `order` keep alive.
+    revision_bytes: usize,
+    /// The parts that have been copied, which watchers with the same need share.
+    copies: BTreeMap<Need, Arc<Vec<Change>>>,
+    /// The number of changes that further copies may visit.
+    copy_budget: usize,
 }
 
-impl Matches {
-    /// Finds the matching watchers in `index`, regardless of their filters and state.
-    pub(super) fn find(changes: &[Change], index: &RangeIndex, work: &WorkCounter) -> Matches {
+impl<'a> Matches<'a> {
+    /// Finds the matching watchers in `index`, regardless of their filters and state. Returns each
+    /// with the positions of the changes in its range.
+    pub(super) fn find(
+        revision: i64,
+        changes: &'a Arc<Vec<Change>>,
+        index: &RangeIndex,
+        work: &WorkCounter,
+    ) -> (Matches<'a>, Vec<(Slot, Range<u32>)>) {
         let count = u32::try_from(changes.len()).expect("fewer than 2^32 changes in a revision");
         let order = key_order(changes, work);
         let change_at = |position: u32| {
@@ -75,55 +119,98 @@ impl Matches {
             for change in (summed_to..bound).map(change_at) {
                 let sums = &mut running[usize::from(change.deleted)];
                 sums.count += 1;
-                sums.bytes += encoded_bytes(&change.kv);
-                sums.prev_bytes += change.prev.as_ref().map_or(0, encoded_bytes);
-                sums.cold_prev_count += usize::from(change.cold_prev.is_some());
+                sums.written.add(&change.kv, change.cold_value);
+                if let Some(prev) = &change.prev {
+                    sums.previous.add(prev, change.cold_prev);
+                }
             }
             summed_to = bound;
             *totals = running;
         }
         work.add_sequential(summed_to as usize);
 
-        Matches { order, watchers, totals_before }
-    }
-
-    /// The changes at the `positions` of an entry in `watchers`.
-    pub(super) fn hits(&self, positions: &Range<u32>) -> Hits {
-        Hits { order: self.order.clone(), positions: positions.clone() }
-    }
-
-    /// Builds the item for an entry in `watchers`. Returns `None` if the watcher's filters exclude
-    /// all of the changes.
-    pub(super) fn item(
-        &self,
-        watcher: &Watcher,
-        positions: &Range<u32>,
-        revision: i64,
-        changes: &Arc<Vec<Change>>,
-    ) -> Option<Item> {
-        let mut item = Item {
+        let revision_bytes = if watchers.is_empty() { 0 } else { memory_bytes(changes) };
+        let copy_budget = COPY_PASSES_MAX.get() * changes.len() + watchers.len();
+        let copies = BTreeMap::new();
+        let matches = Matches {
             revision,
-            changes: Arc::clone(changes),
-            hits: self.hits(positions),
-            event_count: 0,
-            size_bytes: 0,
-            is_incomplete: false,
+            changes,
+            order,
+            totals_before,
+            revision_bytes,
+            copies,
+            copy_budget,
         };
+        (matches, watchers)
+    }
 
+    /// Builds the item for a watcher that `find` has returned. Returns `None` if the watcher's
+    /// filters exclude all of the changes.
+    pub(super) fn item(&mut self, watcher: &Watcher, positions: Range<u32>) -> Option<Item> {
+        let mut event_count = 0;
+        let mut sizes = Sizes::default();
         for is_delete in
             [false, true].into_iter().filter(|is_delete| watcher.passes_filter(*is_delete))
         {
             let start = self.totals_before[&positions.start][usize::from(is_delete)];
             let end = self.totals_before[&positions.end][usize::from(is_delete)];
-            item.event_count += end.count - start.count;
-            item.size_bytes += end.bytes - start.bytes;
+            event_count += end.count - start.count;
+            sizes.add_difference(start.written, end.written);
             if watcher.prev_kv {
-                item.size_bytes += end.prev_bytes - start.prev_bytes;
-                item.is_incomplete |= end.cold_prev_count > start.cold_prev_count;
+                sizes.add_difference(start.previous, end.previous);
             }
         }
-        if item.event_count > 0 { Some(item) } else { None }
+        if event_count == 0 {
+            return None;
+        }
+
+        let hits = Hits { order: self.order.clone(), positions };
+        let own_bytes = event_count * size_of::<Change>() + sizes.resident_bytes;
+        let is_small_part = self.revision_bytes > 2 * own_bytes + COPY_SAVING_BYTES_MIN.get();
+        let copy = if is_small_part { self.copy(watcher, &hits) } else { None };
+        let (changes, hits, changes_bytes) = match copy {
+            Some(copy) => (copy, Hits { order: None, positions: 0..event_count as u32 }, own_bytes),
+            None => (Arc::clone(self.changes), hits, self.revision_bytes),
+        };
+
+        let held_bytes = size_of::<Item>() + changes_bytes;
+        Some(Item {
+            revision: self.revision,
+            changes,
+            hits,
+            event_count,
+            size_bytes: sizes.resident_bytes + sizes.cold_bytes,
+            held_bytes,
+            charged_bytes: held_bytes,
+            has_cold_values: sizes.cold_bytes > 0,
+            waits_for_disk: false,
+        })
     }
+
+    /// Copies what a watcher needs of its hits, unless too much has been copied already. Keys and
+    /// values are shared.
+    fn copy(&mut self, watcher: &Watcher, hits: &Hits) -> Option<Arc<Vec<Change>>> {
+        let wants = [watcher.passes_filter(false), watcher.passes_filter(true), watcher.prev_kv];
+        let need = (hits.positions.start, hits.positions.end, wants);
+        if let Some(copy) = self.copies.get(&need) {
+            return Some(Arc::clone(copy));
+        }
+
+        self.copy_budget = self.copy_budget.checked_sub(hits.positions.len())?;
+        let mut copy = Vec::with_capacity(hits.positions.len());
+        copy.extend(watcher.wanted(self.changes, hits).cloned().map(|change| {
+            if watcher.prev_kv { change } else { Change { prev: None, cold_prev: None, ..change } }
+        }));
+        copy.shrink_to_fit();
+        Some(Arc::clone(self.copies.entry(need).or_insert(Arc::new(copy))))
+    }
+}
+
+/// The memory that a revision's changes keep alive, with their order.
+fn memory_bytes(changes: &Vec<Change>) -> usize {
+    let versions = changes.iter().flat_map(|change| [Some(&change.kv), change.prev.as_ref()]);
+    let version_bytes: usize = versions.flatten().map(encoded_bytes).sum();
+    changes.capacity() * (size_of::<Change>() + size_of::<u32>()) + version_bytes
 }
 
 /// The indexes of the changes sorted by key, or `None` if they are already in that order, as those

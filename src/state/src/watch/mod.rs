@@ -36,16 +36,22 @@
 //!
 //! Start reading at `hub.rs`. `catch_up.rs` reads the changes that `interest.rs` selects from the
 //! history. `ranges.rs` finds the watchers for a key, and `matches.rs` those for a revision.
+//! `queues.rs` limits what is queued, `loads.rs` reads the values that are on disk, and
+//! `responses.rs` decides what is sent next.
 
 pub(crate) mod catch_up;
 pub(crate) mod history;
 pub(crate) mod hub;
 mod interest;
 mod invariants;
+mod loads;
 mod matches;
 mod options;
 pub(crate) mod owner;
+mod progress;
+mod queues;
 pub(crate) mod ranges;
+mod responses;
 mod stream;
 mod watcher;
 
@@ -63,6 +69,7 @@ mod reference_model;
 pub use catch_up::StepBudget;
 pub use history::{History, Revision, Revisions};
 pub use hub::{Hub, HubStats, NO_WATCH_ID, StreamId};
+pub use loads::Load;
 pub use options::HubOptions;
 pub use owner::{Owner, rejection};
 pub use watcher::Batch;

@@ -41,6 +41,7 @@ impl ModelStore {
             }
             changes.push(Change {
                 kv,
+                cold_value: None,
                 prev,
                 deleted: value.is_none(),
                 cold_prev: None,
@@ -64,7 +65,7 @@ impl History for ModelStore {
         self.compacted
     }
 
-    fn history(&self, query: HistoryQuery) -> detcd_proto::Result<Revisions> {
+    fn history(&self, query: HistoryQuery) -> Revisions {
         let HistoryQuery { from, to, max_changes, select } = query;
         assert!(from >= self.compacted, "asked for {from}, compacted at {}", self.compacted);
         assert!(to <= self.revision(), "asked for the future");
@@ -76,7 +77,7 @@ impl History for ModelStore {
                 continue;
             }
             if visited >= max_changes {
-                return Ok(Revisions { selected, last: main - 1 });
+                return Revisions { selected, last: main - 1 };
             }
             visited += changes.len();
 
@@ -92,7 +93,7 @@ impl History for ModelStore {
                 selected.push(Revision { main: *main, changes });
             }
         }
-        Ok(Revisions { selected, last: to })
+        Revisions { selected, last: to }
     }
 }
 

@@ -16,7 +16,7 @@ pub struct HubOptions {
     pub queue_items: usize,
     /// See `queue_items`.
     pub queue_items_per_watcher: usize,
-    /// The maximum bytes of events queued per stream.
+    /// The maximum memory that the events queued in one stream keep alive.
     pub queue_bytes: usize,
     /// Once all streams together have queued this many bytes, each is limited to an equal share.
     pub all_queues_bytes: usize,

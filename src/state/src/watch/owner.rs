@@ -26,11 +26,12 @@ impl Owner {
         request: &WatchCreateRequest,
         auth: &AuthStore,
     ) -> Result<Owner> {
-        // As in etcd, an empty key stands for the lowest possible key.
-        let first = Bytes::from_static(&[0]);
-        let key = if request.key.is_empty() { first } else { request.key.clone() };
-        auth.may_read(identity, &key, &request.range_end)?;
-        Ok(Owner { identity: identity.long_lived(), key, range_end: request.range_end.clone() })
+        // As in etcd, an empty key stands for the lowest possible key. Both are copied, because a
+        // slice would keep the whole request buffer alive.
+        let key = Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key });
+        let range_end = Bytes::copy_from_slice(&request.range_end);
+        auth.may_read(identity, &key, &range_end)?;
+        Ok(Owner { identity: identity.long_lived(), key, range_end })
     }
 
     /// Rechecks the owner's permission.

@@ -1,14 +1,14 @@
 //! Compares a hub with its model (`reference_model`) on random histories.
 
 use super::catch_up::StepBudget;
-use super::hub::{Hub, StreamId};
+use super::hub::{Hub, NO_WATCH_ID, StreamId};
 use super::model::ModelStore;
 use super::options::HubOptions;
 use super::reference_model::{Past, StreamModel};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::WatchCreateRequest;
 use proptest::prelude::*;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// An operation on the hub or the store. A write is a key, with true for a put or false for a
@@ -58,6 +58,8 @@ struct World {
     hub: Hub,
     store: ModelStore,
     streams: BTreeMap<usize, (StreamId, StreamModel)>,
+    /// The streams whose last progress request has no response yet.
+    awaiting_progress: BTreeSet<usize>,
     now: Duration,
     events: usize,
 }
@@ -68,8 +70,8 @@ impl World {
         let options = HubOptions {
             queue_items: 4,
             queue_items_per_watcher: 0,
-            queue_bytes: 1000,
-            all_queues_bytes: 1500,
+            queue_bytes: 3000,
+            all_queues_bytes: 4500,
             response_bytes: 200,
             fragment_bytes: 80,
             progress_interval: Duration::from_secs(10),
@@ -79,6 +81,7 @@ impl World {
             hub: Hub::new(options, 1),
             store: ModelStore::default(),
             streams: BTreeMap::new(),
+            awaiting_progress: BTreeSet::new(),
             now: Duration::ZERO,
             events: 0,
         }
@@ -95,6 +98,7 @@ impl World {
             Step::Close(n) => {
                 if let Some((id, _)) = self.streams.remove(&n) {
                     self.hub.close_stream(id);
+                    self.awaiting_progress.remove(&n);
                 }
             }
             Step::Create { stream, key, end, start, flags, id } => {
@@ -121,9 +125,9 @@ impl World {
                 }
             }
             Step::Progress(n) => {
-                if let Some(&(id, _)) = self.streams.get(&n) {
-                    self.hub.request_progress(id);
-                }
+                let Some(&(id, _)) = self.streams.get(&n) else { return };
+                self.hub.request_progress(id);
+                self.awaiting_progress.extend((self.hub.watchers_of(id).0 > 0).then_some(n));
             }
             Step::Publish(ops) => {
                 if let Some(revision) = self.store.write(&ops_of(ops)) {
@@ -132,8 +136,7 @@ impl World {
             }
             Step::Compact(behind) => self.store.compact(self.hub.revision() - behind),
             Step::CatchUp { changes, items } => {
-                self.hub
-                    .catch_up(&self.store, StepBudget { changes, items, ..StepBudget::default() });
+                self.hub.catch_up(&self.store, StepBudget { changes, items });
             }
             Step::Read { stream, count } => {
                 (0..count).all(|_| self.read(stream));
@@ -154,6 +157,9 @@ impl World {
         let Some((id, model)) = self.streams.get_mut(&n) else { return false };
         let Some(response) = self.hub.next(*id) else { return false };
         model.receive(&response, past(&self.store));
+        if response.watch_id == NO_WATCH_ID && !response.created {
+            self.awaiting_progress.remove(&n);
+        }
         self.events += response.events.len();
         true
     }
@@ -162,7 +168,7 @@ impl World {
     fn settle(&mut self) {
         for round in 0.. {
             assert!(round < 10_000, "Reliable: never comes to rest");
-            let budget = StepBudget { changes: 3, items: 3, ..StepBudget::default() };
+            let budget = StepBudget { changes: 3, items: 3 };
             self.hub.catch_up(&self.store, budget);
             let mut any = false;
             for n in 0..3 {
@@ -179,13 +185,16 @@ impl World {
             model.check_complete(past(&self.store), self.hub.revision());
         }
 
-        // Every watcher is synced now, so a progress request gets a response unless the stream has
-        // no watchers, or one that starts in the future.
+        // Every watcher is synced now, so only one that starts in the future may hold back the
+        // response to an earlier progress request, or to a new one.
         for n in 0..3 {
+            let Some((_, model)) = self.streams.get(&n) else { continue };
+            let have_started = model.have_all_started(self.hub.revision());
+            assert!(!have_started || !self.awaiting_progress.contains(&n), "a request was lost");
+
             self.run(Step::Progress(n));
-            let revision = self.hub.revision();
-            let due = self.streams.get(&n).is_some_and(|(_, model)| model.can_report(revision));
-            assert_eq!(self.read(n), due, "Bookmarkable: all synced, so there is progress");
+            let is_due = have_started && self.awaiting_progress.contains(&n);
+            assert_eq!(self.read(n), is_due, "Bookmarkable: all synced, so there is progress");
         }
     }
 }

@@ -121,9 +121,7 @@ impl StreamModel {
             let compacted = response.compact_revision;
             assert!(compacted == 0 || client.next < compacted, "ended without need");
         } else if response.watch_id == NO_WATCH_ID {
-            // A watcher is synced even before the client has read the `created` response.
-            let for_someone = !self.clients.is_empty() || !self.pending_creates.is_empty();
-            assert!(response.events.is_empty() && for_someone);
+            assert!(response.events.is_empty());
             self.clients.values().for_each(|client| check_progress(client, past, revision));
         } else {
             let client = self.clients.get_mut(&response.watch_id).expect("created before events");
@@ -154,10 +152,9 @@ impl StreamModel {
         }
     }
 
-    /// Whether a progress request on a drained stream gets a response at the hub's `revision`.
-    pub(super) fn can_report(&self, revision: i64) -> bool {
-        !self.clients.is_empty()
-            && self.clients.values().all(|client| client.request.start_revision <= revision)
+    /// Whether all watchers of a drained stream have reached their start at the hub's `revision`.
+    pub(super) fn have_all_started(&self, revision: i64) -> bool {
+        self.clients.values().all(|client| client.request.start_revision <= revision)
     }
 }
 

@@ -2,11 +2,11 @@
 
 use super::owner::Owner;
 use super::ranges::KeyRange;
+use crate::mvcc::events::Events;
 use crate::mvcc::{Change, ResponseSize};
 use detcd_proto::etcdserverpb::WatchCreateRequest;
 use detcd_proto::etcdserverpb::watch_create_request::FilterType;
-use detcd_proto::mvccpb::event::EventType;
-use detcd_proto::mvccpb::{Event, KeyValue};
+use detcd_proto::mvccpb::KeyValue;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ impl Hits {
     }
 }
 
-/// The events of one revision for one watcher. The changes are shared with all other watchers that
+/// The events of one revision for one watcher. The changes may be shared with other watchers that
 /// get them in the same step.
 #[derive(Clone, Debug)]
 pub(crate) struct Item {
@@ -63,8 +63,15 @@ pub(crate) struct Item {
     pub(crate) event_count: usize,
     /// The size of the events in a response.
     pub(crate) size_bytes: usize,
-    /// The item lacks previous values, because they are too large to read. It must never be sent.
-    pub(crate) is_incomplete: bool,
+    /// The memory that the item keeps alive, including the changes that are not hits.
+    pub(crate) held_bytes: usize,
+    /// What the item counts toward the queue limits, which is at least `held_bytes`.
+    pub(crate) charged_bytes: usize,
+    /// Whether a value of the events is on disk.
+    pub(crate) has_cold_values: bool,
+    /// Whether the item was published while it or an earlier item needed the disk. Only memory
+    /// limits such items, because the client is not the reason why they wait.
+    pub(crate) waits_for_disk: bool,
 }
 
 /// The events that a stream is about to send in one response.
@@ -76,11 +83,12 @@ pub struct Batch {
     pub revision: i64,
     /// The number of events and their total size.
     pub size: ResponseSize,
-    /// This watcher's share of the revisions' memory, which is split among all watchers that have
-    /// them queued.
+    /// The memory that the events take while they wait. A revision's memory is split among all
+    /// watchers that have it queued.
     pub queued_bytes: usize,
     /// The number of pending items in the batch.
     pub(crate) items: usize,
+    pub(crate) has_cold_values: bool,
 }
 
 /// One watcher of one stream.
@@ -88,8 +96,8 @@ pub struct Batch {
 /// Invariants:
 /// - the revisions in `pending` increase, and are below `next` unless the watcher is synced;
 /// - the watcher gets no more events from history for a revision below `next`;
-/// - `in_outbox` says whether the stream's `outbox` or `held` has an `Events` entry for this
-///   watcher. It has one whenever `pending` is not empty.
+/// - `has_turn` says whether the watcher is in its stream's `turns`, `held`, `cold` or `loading`.
+///   That is so whenever it `is_announced` and `has_output`.
 pub(crate) struct Watcher {
     /// Distinguishes this watcher from earlier ones in the same slot.
     pub(crate) serial: u64,
@@ -108,13 +116,15 @@ pub(crate) struct Watcher {
     pub(crate) next: i64,
     pub(crate) state: WatcherState,
     pub(crate) pending: VecDeque<Item>,
-    /// The total size of `pending`.
+    /// The total `charged_bytes` of `pending`.
     pub(crate) pending_bytes: usize,
-    pub(crate) in_outbox: bool,
+    /// Whether the `created` response has been sent.
+    pub(crate) is_announced: bool,
+    pub(crate) has_turn: bool,
     /// No event was sent since the stream's progress timer last fired.
     pub(crate) quiet: bool,
-    /// Whether a progress notification for this watcher is queued in the stream's `outbox`.
-    pub(crate) progress_in_outbox: bool,
+    /// Whether a progress notification for this watcher is queued in the stream's `control`.
+    pub(crate) is_progress_queued: bool,
 }
 
 impl Watcher {
@@ -141,9 +151,10 @@ impl Watcher {
             state: WatcherState::Synced,
             pending: VecDeque::new(),
             pending_bytes: 0,
-            in_outbox: false,
+            is_announced: false,
+            has_turn: false,
             quiet: true,
-            progress_in_outbox: false,
+            is_progress_queued: false,
         }
     }
 
@@ -155,6 +166,11 @@ impl Watcher {
     /// Whether the watcher is behind and needs this revision.
     pub(crate) fn needs_from_history(&self, revision: i64) -> bool {
         self.state == WatcherState::Behind && self.next <= revision
+    }
+
+    /// Whether the watcher has events to send, or its cancellation by a compaction.
+    pub(crate) fn has_output(&self) -> bool {
+        !self.pending.is_empty() || matches!(self.state, WatcherState::Compacted { .. })
     }
 
     /// The revision up to which all events of this watcher were sent. `revision` is the hub's.
@@ -172,38 +188,42 @@ impl Watcher {
         let mut batch = Batch { watch_id: self.id, ..Batch::default() };
         for item in &self.pending {
             let is_full = batch.items > 0 && batch.size.bytes + item.size_bytes > bytes_max;
-            if is_full || item.is_incomplete || item.revision > revision_max {
+            if is_full || item.revision > revision_max {
                 break;
             }
 
             batch.items += 1;
             batch.revision = item.revision;
             batch.size += ResponseSize { keys: item.event_count, bytes: item.size_bytes };
-
-            // A revision's changes are shared, so each holder accounts for an equal part.
-            let revision_bytes = item.size_bytes + item.changes.len() * size_of::<Change>();
-            batch.queued_bytes += revision_bytes / Arc::strong_count(&item.changes);
+            batch.queued_bytes += item.held_bytes / Arc::strong_count(&item.changes);
+            batch.has_cold_values |= item.has_cold_values;
         }
         batch
     }
 
-    /// The events of one of this watcher's items.
-    pub(crate) fn events<'a>(&'a self, item: &'a Item) -> impl Iterator<Item = Event> + 'a {
-        let changes = item.hits.indexes().map(|index| &item.changes[index]);
-        changes.filter(|change| self.passes_filter(change.deleted)).map(|change| self.event(change))
+    /// The events of a batch that `next_batch` has selected.
+    pub(crate) fn events(&self, batch: Batch) -> Events {
+        let mut events = Events::with_capacity(batch.size.keys);
+        for item in self.pending.iter().take(batch.items) {
+            for change in self.wanted(&item.changes, &item.hits) {
+                events.push(change, self.prev_kv);
+            }
+        }
+        events
     }
 
-    fn event(&self, change: &Change) -> Event {
-        let kind = if change.deleted { EventType::Delete } else { EventType::Put };
-        Event {
-            r#type: kind as i32,
-            kv: Some(change.kv.clone()),
-            prev_kv: if self.prev_kv { change.prev.clone() } else { None },
-        }
+    /// The hits that pass the watcher's filters, in the order in which they were made.
+    pub(crate) fn wanted<'a>(
+        &'a self,
+        changes: &'a [Change],
+        hits: &Hits,
+    ) -> impl Iterator<Item = &'a Change> + use<'a> {
+        let changes = hits.indexes().map(|index| &changes[index]);
+        changes.filter(|change| self.passes_filter(change.deleted))
     }
 }
 
-/// The size of a key and value in an event, in bytes.
+/// The size of a key and value in an event, in bytes. A value on disk is not included.
 pub(super) fn encoded_bytes(kv: &KeyValue) -> usize {
     kv.key.len() + kv.value.len() + EVENT_OVERHEAD_BYTES
 }

@@ -1,0 +1,171 @@
+//! Decides which events a stream may queue, and moves watchers between their states.
+
+use super::hub::{Hub, StreamId};
+use super::options::HubOptions;
+use super::ranges::Slot;
+use super::stream::WatcherRef;
+use super::watcher::{Item, WatcherState};
+
+impl Hub {
+    /// Queues an item for a watcher, or parks the watcher if its stream is full.
+    pub(super) fn offer(&mut self, slot: Slot, mut item: Item) {
+        let watcher = self.watcher(slot);
+        if watcher.state == WatcherState::Synced {
+            let is_waiting = watcher.pending.back().is_some_and(|last| last.waits_for_disk);
+            item.waits_for_disk = item.has_cold_values || is_waiting;
+        } else {
+            // The history keeps these events, so there is no use in queuing more than can be sent.
+            item.charged_bytes = item.charged_bytes.max(item.size_bytes);
+        }
+        if !self.has_space_for(slot, &item) {
+            return self.set_state(slot, WatcherState::Parked, item.revision);
+        }
+
+        let watcher = self.watchers[slot as usize].as_mut().expect("a watcher with hits");
+        let stream = self.streams[watcher.stream as usize].as_mut().expect("the stream is open");
+        stream.queued += 1;
+        stream.uncounted += usize::from(item.waits_for_disk);
+        stream.queued_bytes += item.charged_bytes;
+        self.queued_bytes += item.charged_bytes;
+        watcher.pending_bytes += item.charged_bytes;
+        watcher.pending.push_back(item);
+        self.schedule(slot);
+    }
+
+    fn has_space_for(&self, slot: Slot, item: &Item) -> bool {
+        let watcher = self.watcher(slot);
+        let stream = self.streams[watcher.stream as usize].as_ref().expect("the stream is open");
+        let HubOptions { queue_items, queue_items_per_watcher, all_queues_bytes, .. } =
+            self.options;
+
+        let items = stream.queued - stream.uncounted;
+        let items_max = queue_items + queue_items_per_watcher * stream.ids.len();
+        if !item.waits_for_disk && stream.is_full_for(watcher.pending.len(), items, items_max) {
+            return false;
+        }
+
+        // The last item may exceed the limit, or a large revision could never be sent. But many
+        // stalled clients must not each keep one in memory.
+        let bytes_max = self.queue_bytes();
+        let may_be_stalled = watcher.state == WatcherState::Synced && !stream.is_reader_waiting;
+        if may_be_stalled && item.charged_bytes > bytes_max && self.queued_bytes >= all_queues_bytes
+        {
+            return false;
+        }
+        let bytes = stream.queued_bytes + stream.sending_bytes;
+        !stream.is_full_for(watcher.pending_bytes, bytes, bytes_max)
+    }
+
+    /// The current per-stream queue limit, in bytes.
+    fn queue_bytes(&self) -> usize {
+        let HubOptions { queue_bytes, all_queues_bytes, .. } = self.options;
+        if self.queued_bytes < all_queues_bytes {
+            return queue_bytes;
+        }
+
+        let share = all_queues_bytes / self.stream_count.max(1);
+        // A tiny queue would be full after one watcher, so each watcher of the stream would have to
+        // read the same revision from history separately.
+        let floor = queue_bytes.div_ceil(64);
+        share.max(floor).min(queue_bytes)
+    }
+
+    /// Gives a watcher a turn on its stream, if it has something to send and no turn yet.
+    pub(super) fn schedule(&mut self, slot: Slot) {
+        let watcher = self.watchers[slot as usize].as_mut().expect("the watcher exists");
+        let stream = self.streams[watcher.stream as usize].as_mut().expect("the stream is open");
+        if watcher.is_announced && !watcher.has_turn && watcher.has_output() {
+            watcher.has_turn = true;
+            stream.turns.push_back(WatcherRef { slot, serial: watcher.serial });
+            self.ready_readers.extend(stream.waker.take());
+        }
+        stream.debug_assert_invariants(&self.watchers);
+    }
+
+    /// Removes a watcher's first `count` items from the queue.
+    pub(super) fn dequeue(&mut self, slot: Slot, count: usize) {
+        let watcher = self.watchers[slot as usize].as_mut().expect("the watcher exists");
+        let stream = self.streams[watcher.stream as usize].as_mut().expect("the stream is open");
+        for item in watcher.pending.drain(..count) {
+            stream.queued -= 1;
+            stream.uncounted -= usize::from(item.waits_for_disk);
+            stream.queued_bytes -= item.charged_bytes;
+            self.queued_bytes -= item.charged_bytes;
+            watcher.pending_bytes -= item.charged_bytes;
+        }
+
+        // Only the items are charged, so the space for a past burst must not stay allocated.
+        if watcher.pending.capacity() > 4 * (watcher.pending.len() + 1) {
+            watcher.pending.shrink_to(2 * watcher.pending.len());
+        }
+    }
+
+    /// Drops a watcher's pending items without sending them. Returns the revision of the first.
+    pub(super) fn drop_pending(&mut self, slot: Slot) -> Option<i64> {
+        let watcher = self.watcher(slot);
+        let first = watcher.pending.front()?.revision;
+        let count = watcher.pending.len();
+
+        let stream = self.stream(watcher.stream);
+        stream.loading.take_if(|loading| loading.watcher.slot == slot);
+        for request in &mut stream.progress_requests {
+            request.has_dropped_events |= first <= request.revision;
+        }
+        self.dequeue(slot, count);
+        Some(first)
+    }
+
+    /// Resumes watchers that were parked on a full queue, once the queue is half empty.
+    pub(super) fn unpark(&mut self, id: StreamId) {
+        let bytes_max = self.queue_bytes();
+        let items_max = self.options.queue_items;
+        let stream = self.stream(id.0);
+        let has_space = stream.queued - stream.uncounted <= items_max / 2
+            && stream.queued_bytes + stream.sending_bytes <= bytes_max / 2;
+        if has_space {
+            self.unpark_if(id, |_| true);
+        }
+    }
+
+    /// Resumes the parked watchers that have sent everything. Call this when the stream has nothing
+    /// to send: its queue may stay more than half full while another watcher waits for the disk.
+    pub(super) fn unpark_drained(&mut self, id: StreamId) {
+        self.unpark_if(id, |pending_items| pending_items == 0);
+    }
+
+    fn unpark_if(&mut self, id: StreamId, is_due: impl Fn(usize) -> bool) {
+        let parked = Vec::from_iter(self.stream(id.0).parked.iter().copied());
+        self.work.add(parked.len());
+        for slot in parked {
+            let watcher = self.watcher(slot);
+            if is_due(watcher.pending.len()) {
+                self.set_state(slot, WatcherState::Behind, watcher.next);
+            }
+        }
+    }
+
+    /// Changes a watcher's state and position, and updates the lists and counts that depend on
+    /// them.
+    pub(super) fn set_state(&mut self, slot: Slot, state: WatcherState, next: i64) {
+        let watcher = self.watchers[slot as usize].as_mut().expect("the watcher exists");
+        let stream = self.streams[watcher.stream as usize].as_mut().expect("the stream is open");
+
+        match watcher.state {
+            WatcherState::Synced => stream.progress_blockers += 1,
+            WatcherState::Behind => {
+                assert!(self.behind.remove(&(watcher.next, slot)), "lost at {}", watcher.next);
+            }
+            WatcherState::Parked => assert!(stream.parked.remove(&slot), "lost while parked"),
+            WatcherState::Compacted { .. } => {}
+        }
+
+        watcher.state = state;
+        watcher.next = next;
+        match state {
+            WatcherState::Synced => self.ready_readers.extend(stream.unblock_progress()),
+            WatcherState::Behind => _ = self.behind.insert((next, slot)),
+            WatcherState::Parked => _ = stream.parked.insert(slot),
+            WatcherState::Compacted { .. } => self.index.remove(&watcher.range, slot),
+        }
+    }
+}
