@@ -119,7 +119,7 @@ impl DataFileWriter {
 
         // Revisions are delta-encoded within a block.
         let mut previous_main = self.last.map_or(0, |last| last.main);
-        if self.needs_new_block() {
+        if self.needs_new_block(record) {
             self.begin_block(revision).await?;
             previous_main = 0;
         }
@@ -138,9 +138,12 @@ impl DataFileWriter {
         Ok(ValuePosition { file: self.id, offset, length: length_u32(record.value.len()) })
     }
 
-    fn needs_new_block(&self) -> bool {
+    /// A large record gets a block of its own, because reading any value reads its whole block.
+    fn needs_new_block(&self, record: &Record) -> bool {
         let Some(block) = self.chunk.blocks.last() else { return true };
-        block.plain_length as usize + data_file::BLOCK_HEADER_BYTES >= self.format.block_bytes()
+        let block_bytes = self.format.block_bytes();
+        block.plain_length as usize + data_file::BLOCK_HEADER_BYTES >= block_bytes
+            || record.key.len() + record.value.len() >= block_bytes
     }
 
     /// Begins a block whose first record has revision `first`. Writes the chunk if it is full.
