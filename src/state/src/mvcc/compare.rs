@@ -6,12 +6,16 @@ use crate::mvcc::revision::{KeyRange, Point};
 use crate::mvcc::store::Store;
 use crate::work::BYTES_PER_KEY;
 use bytes::Bytes;
+use detcd_env::Threshold;
 use detcd_proto::Result;
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
 use std::cmp::Ordering;
 use std::ops::Bound;
+
+/// After a value could not be read, this much work goes into requesting the following ones.
+const REQUESTED_KEYS: Threshold = Threshold::new("compare/requested-keys", 512, 1);
 
 /// The progress of a transaction's compares, including those of nested transactions.
 #[derive(Debug, Default)]
@@ -62,9 +66,11 @@ impl Compares {
         if *path_index == self.path.len() {
             let mut succeeded = true;
             while succeeded && let Some(compare) = request.compare.get(self.next) {
-                let Some(holds) = self.holds(store, compare, point, budget)? else {
-                    return Ok(false);
-                };
+                let outcome = self.holds(store, compare, point, budget);
+                if outcome.is_err() {
+                    self.request_following_values(store, &request.compare, point);
+                }
+                let Some(holds) = outcome? else { return Ok(false) };
                 self.next += 1;
                 self.after = None;
                 self.found = false;
@@ -85,6 +91,35 @@ impl Compares {
             }
         }
         Ok(true)
+    }
+
+    /// Tries to read the values that the next compares need, so that those on disk are fetched
+    /// together.
+    fn request_following_values(&self, store: &Store, compares: &[Compare], point: Point) {
+        let mut budget = REQUESTED_KEYS.get();
+        for (index, compare) in compares.iter().enumerate().skip(self.next) {
+            if compare.target() != CompareTarget::Value {
+                continue;
+            }
+
+            let range = KeyRange::new(&compare.key, &compare.range_end);
+            let (lower, upper) = range.bounds();
+            let lower = match &self.after {
+                Some(after) if index == self.next => Bound::Excluded(&after[..]),
+                _ => lower,
+            };
+            store.index.visit(&store.keys, (lower, upper), Walk::Ascending, &mut |id| {
+                budget = budget.saturating_sub(2);
+                if let Some(record) = store.visible_at(id, point) {
+                    budget = budget.saturating_sub(value_cost(compare, record));
+                    let _requested = store.value(&record.value);
+                }
+                budget > 0
+            });
+            if budget == 0 {
+                return;
+            }
+        }
     }
 
     /// Whether all keys in the range satisfy the compare, or `None` if the budget runs out. An
