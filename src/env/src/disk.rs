@@ -150,6 +150,12 @@ pub trait File: Send + Sync {
         self.read(offset, length)
     }
 
+    /// Like `read`, but for data whose surroundings are likely to be needed too. Where supported,
+    /// a read that has to wait for the device also brings them into the page cache.
+    fn read_around(&self, offset: u64, length: usize) -> DiskFuture<'_, Bytes> {
+        self.read(offset, length)
+    }
+
     /// Like `write`, with a copy of `data`.
     fn write_at(&self, offset: u64, data: &[u8]) -> DiskFuture<'_, ()> {
         self.write(offset, Bytes::copy_from_slice(data))

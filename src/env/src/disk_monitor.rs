@@ -245,6 +245,10 @@ impl File for MonitoredFile {
         self.monitor.track("read", self.file.read(offset, length))
     }
 
+    fn read_around(&self, offset: u64, length: usize) -> DiskFuture<'_, Bytes> {
+        self.monitor.track("read", self.file.read_around(offset, length))
+    }
+
     fn read_uncached(&self, offset: u64, length: usize) -> DiskFuture<'_, Bytes> {
         self.monitor.track("read", self.file.read_uncached(offset, length))
     }

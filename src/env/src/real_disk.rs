@@ -12,6 +12,7 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -294,6 +295,10 @@ pub(crate) fn is_detached_from(file: &fs::File, path: &Path) -> bool {
     }
 }
 
+/// `read_around` fills aligned windows of this size. On cloud disks and local SSDs alike, reading
+/// one takes about as long as two small reads.
+const READ_AROUND_BYTES: u64 = 256 << 10;
+
 struct RealFile {
     file: DeferredClose<Arc<fs::File>>,
     threads: DiskThreads,
@@ -313,6 +318,30 @@ impl RealFile {
             always_waits: AtomicBool::new(false),
             skips_syncs,
         }
+    }
+
+    /// Tries the page cache first, to avoid a thread switch. On a miss, also prefetches `around`.
+    async fn read_cached_first(
+        &self,
+        offset: u64,
+        length: usize,
+        around: Option<Range<u64>>,
+    ) -> io::Result<Bytes> {
+        let mut bytes = BytesMut::zeroed(length);
+        match self.try_read_at(offset, &mut bytes) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Err(error) => return Err(error),
+            Ok(()) => return Ok(bytes.freeze()),
+        }
+
+        let file = self.file.clone();
+        let read = move || {
+            if let Some(around) = around {
+                platform::current().prefetch(&file, around);
+            }
+            file.read_exact_at(&mut bytes, offset).map(|()| bytes.freeze())
+        };
+        self.threads.read(read).await
     }
 
     /// Passes a write to the sync thread. The returned future completes once it is durable.
@@ -353,20 +382,13 @@ impl File for RealFile {
     }
 
     fn read(&self, offset: u64, length: usize) -> DiskFuture<'_, Bytes> {
-        let mut bytes = BytesMut::zeroed(length);
-        Box::pin(async move {
-            // Try the page cache first to avoid a thread switch.
-            match self.try_read_at(offset, &mut bytes) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Err(error),
-                Ok(()) => return Ok(bytes.freeze()),
-            }
+        Box::pin(self.read_cached_first(offset, length, None))
+    }
 
-            let file = self.file.clone();
-            self.threads
-                .read(move || file.read_exact_at(&mut bytes, offset).map(|()| bytes.freeze()))
-                .await
-        })
+    fn read_around(&self, offset: u64, length: usize) -> DiskFuture<'_, Bytes> {
+        let start = offset - offset % READ_AROUND_BYTES;
+        let end = (offset + length as u64).next_multiple_of(READ_AROUND_BYTES);
+        Box::pin(self.read_cached_first(offset, length, Some(start..end)))
     }
 
     fn read_uncached(&self, offset: u64, length: usize) -> DiskFuture<'_, Bytes> {

@@ -18,6 +18,7 @@ mod tests;
 use std::ffi::{CStr, c_int};
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -53,6 +54,9 @@ pub trait Platform: Send + Sync {
     /// Returns `WouldBlock` if not all bytes are cached, `Unsupported` if the platform or file
     /// system lacks non-blocking reads, or the underlying I/O error.
     fn read_cached(&self, file: &File, offset: u64, buf: &mut [u8]) -> io::Result<()>;
+
+    /// Starts reading a byte range into the page cache. May block. The fallback is a no-op.
+    fn prefetch(&self, file: &File, range: Range<u64>);
 
     /// Returns `true` only if `file` is definitely not open anywhere else.
     fn is_open_exclusively(&self, file: &File) -> bool;

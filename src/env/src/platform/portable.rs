@@ -6,6 +6,7 @@ use rustix::time::{ClockId, clock_gettime};
 use std::ffi::c_int;
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::SocketAddr;
@@ -53,6 +54,8 @@ impl Platform for Portable {
     fn read_cached(&self, _: &File, _: u64, _: &mut [u8]) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
+
+    fn prefetch(&self, _: &File, _: Range<u64>) {}
 
     fn is_open_exclusively(&self, _: &File) -> bool {
         false

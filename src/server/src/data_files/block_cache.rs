@@ -1,8 +1,15 @@
-//! An LRU cache of decompressed data file blocks.
+//! A cache of decompressed data file blocks, which keeps a block only while that pays.
 //!
-//! A page of keys that were not written in order needs a different block for each key, so
-//! paginated and streamed ranges are cheap only while their blocks stay cached. The cache may
-//! therefore grow to its share of the memory limit, and shrinks again when the reads stop.
+//! The page cache already holds the compressed blocks, so this cache saves only CPU time. That
+//! matters when a reader takes a small part of a block, and the block is needed again soon, as for
+//! the pages of keys that were not written in order. The policy is 2Q with a time limit:
+//!
+//! - A new block enters a small *window*, which serves its other values and other readers.
+//! - A block that leaves the window with most of it unread is remembered by its ID. If it is read
+//!   again within a period, it enters the *main* part.
+//! - A block that is not used for a period is dropped.
+//!
+//! A scan reads whole blocks, and occasional reads come too late, so neither fills the cache.
 
 use bytes::Bytes;
 use detcd_env::locks::{Mutex, MutexGuard};
@@ -16,40 +23,42 @@ pub(crate) type BlockId = (u64, usize);
 
 /// The maximum capacity in bytes, however much memory the member has.
 const BUDGET_BYTES: Threshold = Threshold::new("block-cache/budget-bytes", 1 << 30, 1000);
-/// A block is dropped once it has not been used for a whole period of this length.
-const PERIOD_MS: Threshold = Threshold::new("block-cache/period-ms", 60_000, 1000);
+/// The maximum size of the window, which also takes at most half of the capacity.
+const WINDOW_BYTES: Threshold = Threshold::new("block-cache/window-bytes", 2 << 20, 200);
+/// A block or its ID is dropped once it has not been used for a whole period of this length.
+const PERIOD_MS: Threshold = Threshold::new("block-cache/period-ms", 500, 100);
 /// The maximum number of unused blocks that are dropped in one step.
 const STEP_BLOCKS: Threshold = Threshold::new("block-cache/step-blocks", 256, 1);
 
-/// Verified blocks, the most recently used first. The capacity is 0 until `set_capacity`.
+/// Verified blocks. The capacity is 0 until `set_capacity`.
+#[derive(Default)]
 pub(crate) struct BlockCache(Mutex<Inner>);
 
-/// Invariant: `bytes` is the sum of `memory_bytes` over all blocks.
+/// Invariant: a block is in at most one of `window` and `main`.
+#[derive(Default)]
 struct Inner {
-    blocks: LruCache<BlockId, Cached>,
-    bytes: usize,
+    window: Queue,
+    main: Queue,
+    /// The blocks that have left the window mostly unread, without their contents.
+    remembered: Queue,
     bytes_max: usize,
     /// The number of the current period.
     period: u64,
 }
 
+/// Blocks, the most recently used first. Invariant: `bytes` is the sum of their `memory_bytes`.
+struct Queue {
+    blocks: LruCache<BlockId, Cached>,
+    bytes: usize,
+}
+
 struct Cached {
     block: Bytes,
+    /// The memory that the contents take, or took before they were dropped.
+    memory_bytes: usize,
+    /// The total length of the values that were read from the block.
+    read_bytes: usize,
     last_used_period: u64,
-}
-
-impl Cached {
-    /// The allocator rounds a length just above 16 KiB up by a quarter.
-    fn memory_bytes(&self) -> usize {
-        self.block.len() + self.block.len() / 4
-    }
-}
-
-impl Default for BlockCache {
-    fn default() -> BlockCache {
-        let blocks = LruCache::unbounded();
-        BlockCache(Mutex::new(Inner { blocks, bytes: 0, bytes_max: 0, period: 0 }))
-    }
 }
 
 impl BlockCache {
@@ -62,39 +71,41 @@ impl BlockCache {
         self.lock().bytes_max = bytes.min(BUDGET_BYTES.get());
     }
 
-    /// The block, if it is in the cache.
-    pub(crate) fn get(&self, id: BlockId) -> Option<Bytes> {
+    /// The block, if it is in the cache. The caller needs `read_bytes` of it.
+    pub(crate) fn get(&self, id: BlockId, read_bytes: usize) -> Option<Bytes> {
         let inner = &mut *self.lock();
-        let cached = inner.blocks.get_mut(&id)?;
+        let cached = inner.window.blocks.get_mut(&id).or_else(|| inner.main.blocks.get_mut(&id))?;
+        cached.read_bytes = cached.read_bytes.saturating_add(read_bytes);
         cached.last_used_period = inner.period;
         Some(cached.block.clone())
     }
 
-    /// Adds a block, and then evicts the least recently used blocks until the cache fits. A block
-    /// larger than the whole cache therefore evicts all others, and finally itself.
-    pub(crate) fn insert(&self, id: BlockId, block: Bytes) {
-        let mut inner = self.lock();
-        let cached = Cached { block, last_used_period: inner.period };
-        inner.bytes += cached.memory_bytes();
-        if let Some(replaced) = inner.blocks.put(id, cached) {
-            inner.bytes -= replaced.memory_bytes();
+    /// Adds a block of which the caller needs `read_bytes`, and evicts others until the cache fits.
+    pub(crate) fn insert(&self, id: BlockId, block: Bytes, read_bytes: usize) {
+        let inner = &mut *self.lock();
+        if inner.window.blocks.contains(&id) || inner.main.blocks.contains(&id) {
+            return;
         }
-        while inner.bytes > inner.bytes_max {
-            inner.evict_oldest();
-        }
-    }
 
-    /// Drops the blocks of a closed data file, which has `blocks` of them.
-    pub(crate) fn remove_file(&self, file: u64, blocks: usize) {
-        let mut inner = self.lock();
-        for number in 0..blocks {
-            if let Some(removed) = inner.blocks.pop(&(file, number)) {
-                inner.bytes -= removed.memory_bytes();
+        // The allocator rounds a length just above 16 KiB up by a quarter.
+        let memory_bytes = block.len() + block.len() / 4;
+        let cached = Cached { block, memory_bytes, read_bytes, last_used_period: inner.period };
+        let is_needed_again = inner.remembered.remove(id);
+        if is_needed_again { &mut inner.main } else { &mut inner.window }.push(id, cached);
+
+        let window_bytes = WINDOW_BYTES.get().min(inner.bytes_max / 2);
+        while let Some((id, cached)) = inner.window.pop_above(window_bytes) {
+            if cached.read_bytes < cached.block.len() / 3 {
+                inner.remembered.push(id, Cached { block: Bytes::new(), ..cached });
             }
         }
+        while inner.main.pop_above(inner.bytes_max - window_bytes).is_some() {}
+        // A block whose reads are farther apart than this would be evicted in between.
+        while inner.remembered.pop_above(inner.bytes_max).is_some() {}
     }
 
-    /// Periodically drops the blocks that are no longer used. Never completes.
+    /// Periodically drops the blocks that are no longer used, which include those of closed files.
+    /// Never completes.
     pub(crate) async fn expire(&self, clock: &dyn Clock) {
         loop {
             clock.sleep(Duration::from_millis(PERIOD_MS.get() as u64)).await;
@@ -111,21 +122,50 @@ impl BlockCache {
 
     /// Drops some blocks that were not used in the current period. Returns whether more may remain.
     fn drop_unused(&self) -> bool {
-        let mut inner = self.lock();
-        for _ in 0..STEP_BLOCKS.get() {
-            match inner.blocks.peek_lru() {
-                Some((_, oldest)) if oldest.last_used_period < inner.period => inner.evict_oldest(),
-                Some(_) | None => return false,
-            }
-        }
-        true
+        let Inner { window, main, remembered, period, .. } = &mut *self.lock();
+        let mut drop_one =
+            || [&mut *window, main, remembered].iter_mut().any(|it| it.expire(*period));
+        (0..STEP_BLOCKS.get()).all(|_| drop_one())
     }
 }
 
-impl Inner {
-    fn evict_oldest(&mut self) {
-        let (_, oldest) = self.blocks.pop_lru().expect("the cache is not empty");
-        self.bytes -= oldest.memory_bytes();
+impl Default for Queue {
+    fn default() -> Queue {
+        Queue { blocks: LruCache::unbounded(), bytes: 0 }
+    }
+}
+
+impl Queue {
+    /// Adds a block that is not in the queue.
+    fn push(&mut self, id: BlockId, cached: Cached) {
+        self.bytes += cached.memory_bytes;
+        let replaced = self.blocks.put(id, cached);
+        assert!(replaced.is_none(), "block {id:?} is cached twice");
+    }
+
+    /// Returns whether the block was in the queue.
+    fn remove(&mut self, id: BlockId) -> bool {
+        let Some(removed) = self.blocks.pop(&id) else { return false };
+        self.bytes -= removed.memory_bytes;
+        true
+    }
+
+    /// Removes the least recently used block, if all together take more than `bytes_max`.
+    fn pop_above(&mut self, bytes_max: usize) -> Option<(BlockId, Cached)> {
+        if self.bytes <= bytes_max {
+            return None;
+        }
+        let (id, oldest) = self.blocks.pop_lru()?;
+        self.bytes -= oldest.memory_bytes;
+        Some((id, oldest))
+    }
+
+    /// Tries to remove a block that was last used before `period`.
+    fn expire(&mut self, period: u64) -> bool {
+        match self.blocks.peek_lru() {
+            Some((&id, oldest)) if oldest.last_used_period < period => self.remove(id),
+            Some(_) | None => false,
+        }
     }
 }
 
@@ -133,87 +173,77 @@ impl Inner {
 mod tests {
     use super::*;
 
+    const BLOCK_BYTES: usize = 16 << 10;
+    /// With the allocator's padding, these take 20 MiB.
+    const BLOCKS: usize = 1024;
+
     fn cache_of(bytes: usize) -> BlockCache {
         let cache = BlockCache::default();
         cache.set_capacity(bytes);
         cache
     }
 
-    /// Returns whether the block was cached, and inserts it on a miss.
-    fn is_hit(cache: &BlockCache, id: BlockId, length: usize) -> bool {
-        let block = Bytes::from(vec![7; length]);
-        match cache.get(id) {
-            Some(kept) => {
-                assert_eq!(kept, block);
-                true
-            }
-            None => {
-                cache.insert(id, block);
-                false
-            }
+    /// Reads `read_bytes` of each block, and returns the number of misses.
+    fn read_all(cache: &BlockCache, read_bytes: usize) -> usize {
+        let block = Bytes::from(vec![7; BLOCK_BYTES]);
+        let missed = (0..BLOCKS).filter(|number| cache.get((1, *number), read_bytes).is_none());
+        missed.map(|number| cache.insert((1, number), block.clone(), read_bytes)).count()
+    }
+
+    fn memory_bytes(cache: &BlockCache) -> usize {
+        let inner = cache.lock();
+        inner.window.bytes + inner.main.bytes
+    }
+
+    #[test]
+    fn frequent_small_reads_are_cached() {
+        let cache = cache_of(32 << 20);
+        assert_eq!(read_all(&cache, 100), BLOCKS);
+        read_all(&cache, 100);
+        assert_eq!(read_all(&cache, 100), 0);
+    }
+
+    #[test]
+    fn scans_do_not_fill_the_cache() {
+        let cache = cache_of(32 << 20);
+        for _ in 0..3 {
+            read_all(&cache, BLOCK_BYTES);
+            assert!(memory_bytes(&cache) <= WINDOW_BYTES.get());
+        }
+    }
+
+    #[tokio::test]
+    async fn occasional_reads_do_not_fill_the_cache() {
+        let cache = cache_of(32 << 20);
+        for _ in 0..3 {
+            read_all(&cache, 100);
+            assert!(memory_bytes(&cache) <= WINDOW_BYTES.get());
+            cache.end_period().await;
+            cache.end_period().await;
         }
     }
 
     #[test]
-    fn cache_retains_most_recently_used_blocks() {
-        let cache = cache_of(1000);
-        assert!(!is_hit(&cache, (1, 0), 400));
-        assert!(!is_hit(&cache, (1, 1), 400));
-        assert!(is_hit(&cache, (1, 0), 400));
-
-        // The cache holds two of these blocks, so a third evicts the least recently used one.
-        assert!(!is_hit(&cache, (2, 0), 400));
-        assert!(is_hit(&cache, (1, 0), 400));
-        assert!(!is_hit(&cache, (1, 1), 400));
-    }
-
-    #[test]
-    fn capacity_follows_the_memory_limit_and_includes_allocator_padding() {
-        // 32 MiB is the share of a member with 1 GiB. Each block occupies 20 KiB.
-        let cache = cache_of(32 << 20);
-        let block = Bytes::from(vec![7; 16 << 10]);
-        (0..2000).for_each(|number| cache.insert((1, number), block.clone()));
-
-        let cached = (0..2000).filter(|number| cache.get((1, *number)).is_some());
-        assert_eq!(cached.count(), (32 << 20) / (20 << 10));
+    fn cache_stays_within_its_capacity() {
+        for capacity in [0, BLOCK_BYTES, 19 << 20] {
+            let cache = cache_of(capacity);
+            for _ in 0..3 {
+                read_all(&cache, 100);
+                assert!(memory_bytes(&cache) <= capacity);
+            }
+        }
     }
 
     #[tokio::test]
     async fn blocks_are_dropped_after_a_period_without_use() {
-        let cache = cache_of(1 << 20);
-        (0..1000).for_each(|number| cache.insert((1, number), Bytes::from(vec![7; 400])));
+        let cache = cache_of(32 << 20);
+        read_all(&cache, 100);
+        read_all(&cache, 100);
         cache.end_period().await;
-        assert!(is_hit(&cache, (1, 0), 400));
+        assert!(cache.get((1, 0), 100).is_some());
 
         cache.end_period().await;
-        assert_eq!(cache.lock().bytes, 500);
-        assert!(is_hit(&cache, (1, 0), 400));
-    }
-
-    #[test]
-    fn blocks_of_a_closed_file_are_dropped() {
-        let cache = cache_of(1 << 20);
-        for id in [(1, 0), (1, 2), (2, 0)] {
-            assert!(!is_hit(&cache, id, 400));
-        }
-
-        cache.remove_file(1, 3);
-        assert_eq!(cache.lock().bytes, 500);
-        assert!(is_hit(&cache, (2, 0), 400));
-    }
-
-    #[test]
-    fn oversized_blocks_are_not_cached() {
-        let cache = cache_of(1000);
-        assert!(!is_hit(&cache, (1, 0), 400));
-
-        // A block larger than the cache is inserted, but eviction then empties the whole cache,
-        // including that block, so the second lookup misses too.
-        assert!(!is_hit(&cache, (1, 1), 2000));
-        assert!(!is_hit(&cache, (1, 1), 2000));
-
-        // The small block was evicted as well, and is cached again after this miss.
-        assert!(!is_hit(&cache, (1, 0), 400), "the oversized block evicted it");
-        assert!(is_hit(&cache, (1, 0), 400));
+        assert_eq!(memory_bytes(&cache), 20 << 10);
+        assert!(cache.get((1, 0), 100).is_some());
     }
 }

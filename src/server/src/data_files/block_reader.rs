@@ -1,78 +1,105 @@
-//! Non-blocking reads of data file blocks under the state lock.
+//! Non-blocking reads of values in data file blocks, under the state lock.
 //!
 //! The state lock blocks all other tasks, so a page cache miss fails the read and records the
-//! block. The reader then releases the lock, fetches the missing blocks and retries
-//! (`DataFileTable::read_with_fetch`). Fetched blocks are held while in use, regardless of cache
-//! size, so every attempt makes progress.
+//! value. The reader then releases the lock, fetches all missing values together and retries
+//! (`DataFileTable::read_with_fetch`). Fetched values are held while in use, regardless of cache
+//! size, so every attempt makes progress. Their blocks are not, because a reader is charged only
+//! for its values, and a block can be 100,000 times larger.
 
 use super::block_cache::{BlockCache, BlockId};
 use bytes::Bytes;
-use detcd_env::Threshold;
+use detcd_env::{Threshold, yield_now};
 use detcd_storage::StorageError;
 use detcd_storage::data_file::DataFile;
+use detcd_storage::record::ValuePosition;
+use futures::{StreamExt, stream};
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// The maximum concurrent fetches. Each occupies a thread in the blocking pool, which fsyncs share.
+/// The permits for all disk reads in flight. Each read occupies a thread in the blocking pool,
+/// which fsyncs share.
 const FETCHES_MAX: Threshold = Threshold::new("block-reader/fetches-max", 64, 1);
-/// A held block is released after this many attempts that did not use it. For example, a
+/// A disk read takes one permit for this many bytes, which bounds the memory of all reads.
+const PERMIT_BYTES: Threshold = Threshold::new("block-reader/permit-bytes", 64 << 10, 64);
+/// The disk reads in flight for one reader, so that others need not queue behind all of its reads.
+const READER_FETCHES_MAX: Threshold = Threshold::new("block-reader/reader-fetches-max", 16, 1);
+/// A fetch lets other tasks run after it has decompressed this many bytes.
+const STEP_BYTES: Threshold = Threshold::new("block-reader/step-bytes", 1 << 20, 64);
+/// A held value is released after this many attempts that did not use it. For example, a
 /// transaction that compares a long range resumes where its last attempt ended, and would otherwise
-/// hold all blocks of the range.
+/// hold all values of the range.
 const UNUSED_ATTEMPTS_MAX: u64 = 3;
 
 /// A block that is unreadable or fails verification.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Corrupt;
 
-/// The blocks that one reader needs, over all of its attempts.
+type Outcome = Result<Bytes, Corrupt>;
+
+/// The values that one reader needs, over all of its attempts.
 #[derive(Default)]
-pub struct NeededBlocks {
-    /// Blocks that the last attempt could not read.
-    missing: BTreeSet<BlockId>,
-    /// Blocks that stay in memory for the next attempt, even if the cache drops them.
-    held: BTreeMap<BlockId, HeldBlock>,
+pub struct NeededValues {
+    /// Values that the last attempt could not read, by block.
+    missing: BTreeMap<BlockId, Vec<ValuePosition>>,
+    /// Values that stay in memory for the next attempt, by data file and offset.
+    held: BTreeMap<(u64, u64), HeldValue>,
     attempts: u64,
-    /// Blocks are held only after the first fetch, because most readers need only one attempt.
+    /// Values are held only after the first fetch, because most readers need only one attempt.
     has_fetched: bool,
 }
 
-struct HeldBlock {
-    block: Result<Bytes, Corrupt>,
-    /// The number of the last attempt that used the block.
+struct HeldValue {
+    value: Outcome,
+    /// The number of the last attempt that used the value.
     last_used_attempt: u64,
 }
 
-impl NeededBlocks {
-    fn hold(&mut self, id: BlockId, block: Result<Bytes, Corrupt>) {
-        self.held.insert(id, HeldBlock { block, last_used_attempt: self.attempts });
+impl NeededValues {
+    fn hold(&mut self, position: ValuePosition, value: Outcome) {
+        let held = HeldValue { value, last_used_attempt: self.attempts };
+        self.held.insert((position.file, position.offset), held);
     }
 
-    /// Returns a held block, and marks it as used by the current attempt.
-    fn use_held(&mut self, id: BlockId) -> Option<Result<Bytes, Corrupt>> {
-        let held = self.held.get_mut(&id)?;
+    /// Returns a held value, and marks it as used by the current attempt.
+    fn use_held(&mut self, position: ValuePosition) -> Option<Outcome> {
+        let held = self.held.get_mut(&(position.file, position.offset))?;
         held.last_used_attempt = self.attempts;
-        Some(held.block.clone())
+        Some(held.value.clone())
     }
 
-    /// Whether the last attempt missed a block that can be fetched.
-    pub(crate) fn has_missing_blocks(&self) -> bool {
+    /// Whether the last attempt missed a value that can be fetched.
+    pub(crate) fn has_missing(&self) -> bool {
         !self.missing.is_empty()
     }
 
-    /// Frees the held blocks, but keeps the list of the missing ones.
+    /// Frees the held values, but keeps the list of the missing ones.
     pub fn release(&mut self) {
         self.held.clear();
     }
 }
 
 thread_local! {
-    /// The missing and held blocks of the read that is running on this thread.
-    static NEEDED_BLOCKS: RefCell<Option<NeededBlocks>> = const { RefCell::new(None) };
+    /// The missing and held values of the read that is running on this thread.
+    static NEEDED: RefCell<Option<NeededValues>> = const { RefCell::new(None) };
 }
 
-/// Reads blocks from the cache and from the data files.
+/// Adjacent blocks of one data file, which are fetched with one disk read.
+struct Extent {
+    file: Arc<DataFile>,
+    first: usize,
+    /// The missing values of each block.
+    values: Vec<Vec<ValuePosition>>,
+}
+
+impl Extent {
+    fn end(&self) -> usize {
+        self.first + self.values.len()
+    }
+}
+
+/// Reads values from the cache and from the data files.
 pub(crate) struct BlockReader {
     pub(super) cache: BlockCache,
     fetches: Semaphore,
@@ -85,93 +112,150 @@ impl Default for BlockReader {
 }
 
 impl BlockReader {
-    /// Runs `read` once. It can use the blocks held in `needed_blocks`, and the blocks that it
-    /// misses are recorded there.
-    pub(crate) fn attempt<T>(
-        &self,
-        needed_blocks: &mut NeededBlocks,
-        read: impl FnOnce() -> T,
-    ) -> T {
-        needed_blocks.missing.clear();
-        needed_blocks.held.retain(|_, held| {
-            needed_blocks.attempts - held.last_used_attempt < UNUSED_ATTEMPTS_MAX
-        });
-        needed_blocks.attempts += 1;
+    /// Runs `read` once. It can use the values held in `needed`, and the values that it misses are
+    /// recorded there.
+    pub(crate) fn attempt<T>(&self, needed: &mut NeededValues, read: impl FnOnce() -> T) -> T {
+        needed.missing.clear();
+        needed
+            .held
+            .retain(|_, held| needed.attempts - held.last_used_attempt < UNUSED_ATTEMPTS_MAX);
+        needed.attempts += 1;
 
-        // Pass `needed_blocks` in a thread-local, because `read` reaches `try_read` through the
-        // store, which is unaware of it.
-        NEEDED_BLOCKS.set(Some(std::mem::take(needed_blocks)));
+        // Pass `needed` in a thread-local, because `read` reaches `try_read` through the store,
+        // which is unaware of it.
+        NEEDED.set(Some(std::mem::take(needed)));
         let response = read();
-        *needed_blocks = NEEDED_BLOCKS.take().expect("a thread makes one attempt at a time");
+        *needed = NEEDED.take().expect("a thread makes one attempt at a time");
         response
     }
 
-    /// The records of a block; `None` if that would mean waiting for the disk.
+    /// The value at `position`; `None` if reading it would mean waiting for the disk.
     pub(crate) fn try_read(
         &self,
         file: &DataFile,
-        number: usize,
+        position: ValuePosition,
     ) -> Result<Option<Bytes>, Corrupt> {
-        let id = (file.meta().id, number);
-        if let Some(held) =
-            NEEDED_BLOCKS.with_borrow_mut(|needed_blocks| needed_blocks.as_mut()?.use_held(id))
-        {
-            return held.map(Some);
-        }
+        // An empty value is in no block.
+        let Some(number) = file.block_of(position) else { return Ok(Some(Bytes::new())) };
 
-        // Try the block cache, and then the kernel's page cache.
-        let mut block = self.cache.get(id);
+        NEEDED.with_borrow_mut(|needed| {
+            let Some(needed) = needed else { return self.read_cached(file, number, position) };
+            if let Some(held) = needed.use_held(position) {
+                return held.map(Some);
+            }
+
+            let id = (position.file, number);
+            let is_missing = needed.missing.contains_key(&id);
+            let value = if is_missing { None } else { self.read_cached(file, number, position)? };
+
+            // Remember the result for the reader's next attempt.
+            match &value {
+                Some(value) if needed.has_fetched => needed.hold(position, Ok(value.clone())),
+                Some(_) => {}
+                None => needed.missing.entry(id).or_default().push(position),
+            }
+            Ok(value)
+        })
+    }
+
+    /// Reads a value of block `number` from the block cache, or else from the kernel's page cache.
+    fn read_cached(
+        &self,
+        file: &DataFile,
+        number: usize,
+        position: ValuePosition,
+    ) -> Result<Option<Bytes>, Corrupt> {
+        let id = (position.file, number);
+        let mut block = self.cache.get(id, position.length as usize);
         if block.is_none() {
             block = file.try_cached_block(number).map_err(corrupt)?;
             if let Some(block) = &block {
-                self.cache.insert(id, block.clone());
+                self.cache.insert(id, block.clone(), position.length as usize);
             }
         }
-
-        // Remember the result for the reader's next attempt.
-        NEEDED_BLOCKS.with_borrow_mut(|needed_blocks| {
-            let Some(needed_blocks) = needed_blocks else { return };
-            match &block {
-                Some(block) if needed_blocks.has_fetched => {
-                    needed_blocks.hold(id, Ok(block.clone()))
-                }
-                Some(_) => {}
-                None => {
-                    needed_blocks.missing.insert(id);
-                }
-            }
-        });
-        Ok(block)
+        Ok(block.map(|block| extract(file, number, &block, position)))
     }
 
-    /// Fetches the blocks that the last attempt missed. `find` returns an open data file by its id.
+    /// Fetches the values that the last attempt missed, in file order. `find` returns an open data
+    /// file by its id. See `DataFile::read_blocks_of` for `reads_around`.
     pub(crate) async fn fetch(
         &self,
-        needed_blocks: &mut NeededBlocks,
+        needed: &mut NeededValues,
         find: impl Fn(u64) -> Option<Arc<DataFile>>,
+        reads_around: bool,
     ) {
-        needed_blocks.has_fetched = true;
-        let missing = std::mem::take(&mut needed_blocks.missing);
+        needed.has_fetched = true;
+        let mut extents: Vec<Extent> = Vec::new();
+        for ((id, number), values) in std::mem::take(&mut needed.missing) {
+            if let Some(last) = extents.last_mut()
+                && (last.file.meta().id, last.end()) == (id, number)
+                && number < last.file.end_of_read(last.first)
+            {
+                last.values.push(values);
+            } else if let Some(file) = find(id) {
+                extents.push(Extent { file, first: number, values: vec![values] });
+            }
+            // A closed data file was rewritten, and its values are in another data file now.
+        }
 
-        // A closed data file was rewritten, and its values are in another data file now.
-        let open = missing.into_iter().filter_map(|id| Some((id, find(id.0)?)));
-        let fetched = open.map(|(id, file)| async move { (id, self.fetch_block(&file, id).await) });
-        for (id, block) in futures::future::join_all(fetched).await {
-            needed_blocks.hold(id, block);
+        let fetches = stream::iter(extents).map(|extent| self.fetch_extent(extent, reads_around));
+        let mut fetches = fetches.buffer_unordered(READER_FETCHES_MAX.get());
+        let mut step_bytes = 0;
+        while let Some((values, block_bytes)) = fetches.next().await {
+            for (position, value) in values {
+                needed.hold(position, value);
+            }
+
+            step_bytes += block_bytes;
+            if step_bytes >= STEP_BYTES.get() {
+                step_bytes = 0;
+                yield_now().await;
+            }
         }
     }
 
-    /// Reads a block from disk into the cache. Concurrency is limited to `FETCHES_MAX`.
-    async fn fetch_block(&self, file: &DataFile, id: BlockId) -> Result<Bytes, Corrupt> {
-        let _permit = self.fetches.acquire().await.expect("semaphore is never closed");
-        // Another reader may have fetched the same block meanwhile.
-        if let Some(block) = self.cache.get(id) {
-            return Ok(block);
+    /// Reads the missing values of an extent. Also returns the size of the decompressed blocks.
+    async fn fetch_extent(
+        &self,
+        extent: Extent,
+        reads_around: bool,
+    ) -> (Vec<(ValuePosition, Outcome)>, usize) {
+        let blocks = extent.first..extent.end();
+        let Extent { file, values: missing, .. } = extent;
+        let (_, length) = file.extent(blocks.clone());
+        let permits = length.div_ceil(PERMIT_BYTES.get()).min(FETCHES_MAX.get());
+        let _permit =
+            self.fetches.acquire_many(permits as u32).await.expect("semaphore is never closed");
+        let part = file.clone().read_blocks_of(blocks.clone(), reads_around).await.map_err(corrupt);
+
+        let mut values = Vec::new();
+        let mut block_bytes = 0;
+        for (number, positions) in blocks.zip(missing) {
+            // Another reader may have fetched the same block meanwhile.
+            let id = (file.meta().id, number);
+            let read_bytes = positions.iter().map(|position| position.length as usize).sum();
+            let block = self.cache.get(id, read_bytes).map(Ok).unwrap_or_else(|| {
+                let block = part.as_ref().map_err(|_| Corrupt)?.block(number).map_err(corrupt)?;
+                block_bytes += block.len();
+                self.cache.insert(id, block.clone(), read_bytes);
+                Ok(block)
+            });
+
+            for position in positions {
+                let value = block.clone().map(|block| extract(&file, number, &block, position));
+                values.push((position, value));
+            }
         }
-        let block = file.block(id.1).await.map_err(corrupt)?;
-        self.cache.insert(id, block.clone());
-        Ok(block)
+        (values, block_bytes)
     }
+}
+
+/// Takes a value out of its block. A short value is copied, because a slice would keep the whole
+/// block in memory.
+fn extract(file: &DataFile, number: usize, block: &Bytes, position: ValuePosition) -> Bytes {
+    let value = file.value_in(position, number, block);
+    let is_short = value.len() < block.len() / 8 * 7;
+    if is_short { Bytes::copy_from_slice(&value) } else { value }
 }
 
 fn corrupt(error: StorageError) -> Corrupt {

@@ -1,8 +1,9 @@
 //! Tracks the open data files and how much of each is still live.
 
-use super::block_reader::{BlockReader, Corrupt, NeededBlocks};
+use super::block_reader::{BlockReader, Corrupt, NeededValues};
 use super::corruption::Corruption;
 use super::garbage::{Droppable, FileUsage, Garbage, RECORD_OVERHEAD_BYTES};
+use crate::settings::MemoryLimit;
 use bytes::Bytes;
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::{Clock, MonotonicTime, yield_now};
@@ -47,6 +48,8 @@ struct Inner {
     dead_in_log: u64,
     /// Bytes of the dead records in the log between the two kept checkpoints.
     dead_in_older_log: u64,
+    /// See `MemoryLimit::page_cache_bytes`.
+    page_cache_bytes: u64,
 }
 
 impl DataFileTable {
@@ -69,9 +72,10 @@ impl DataFileTable {
         self.inner.lock()
     }
 
-    /// Lets the block cache use up to `bytes`.
-    pub(crate) fn set_cache_bytes(&self, bytes: usize) {
-        self.blocks.cache.set_capacity(bytes);
+    /// Sizes the block cache, and decides whether the page cache can hold the data files.
+    pub(crate) fn set_memory_limit(&self, limit: MemoryLimit) {
+        self.blocks.cache.set_capacity(limit.cache_bytes());
+        self.lock().page_cache_bytes = limit.page_cache_bytes() as u64;
     }
 
     /// Drops cached blocks that are no longer used. Runs until the server stops.
@@ -197,13 +201,8 @@ impl DataFileTable {
         let mut needed: BTreeSet<u64> =
             inner.current.files.iter().map(|file| file.meta.id).collect();
         needed.extend(&inner.held);
-        let closed = Vec::from_iter(inner.open.extract_if(.., |id, _| !needed.contains(id)));
+        inner.open.retain(|id, _| needed.contains(id));
         self.corruption.retain(|id| needed.contains(&id));
-        drop(inner);
-
-        for (id, file) in closed {
-            self.blocks.cache.remove_file(id, file.blocks());
-        }
     }
 
     /// The number of values read from data files so far.
@@ -212,14 +211,23 @@ impl DataFileTable {
     }
 
     /// Runs one attempt to read values while the caller holds the state lock. Afterwards
-    /// `needed_blocks` says which blocks were missing.
-    pub fn attempt<T>(&self, needed_blocks: &mut NeededBlocks, read: impl FnOnce() -> T) -> T {
-        self.blocks.attempt(needed_blocks, read)
+    /// `needed_values` says which values were missing.
+    pub fn attempt<T>(&self, needed_values: &mut NeededValues, read: impl FnOnce() -> T) -> T {
+        self.blocks.attempt(needed_values, read)
     }
 
-    /// Fetches the blocks that the last attempt missed. The caller must not hold the state lock.
-    pub async fn fetch(&self, needed_blocks: &mut NeededBlocks) {
-        self.blocks.fetch(needed_blocks, |id| self.get(id)).await;
+    /// Fetches the values that the last attempt missed. The caller must not hold the state lock.
+    pub async fn fetch(&self, needed_values: &mut NeededValues) {
+        let reads_around = self.fits_in_page_cache();
+        self.blocks.fetch(needed_values, |id| self.get(id), reads_around).await;
+    }
+
+    /// Whether data that is read along with a missing block stays cached until it is needed. If
+    /// so, scattered reads after a reboot cost little more than reading the files once. If not,
+    /// they would only waste the disk's bandwidth.
+    fn fits_in_page_cache(&self) -> bool {
+        let inner = self.lock();
+        inner.open.values().map(|file| file.meta().bytes).sum::<u64>() <= inner.page_cache_bytes
     }
 
     /// Runs `read`, fetching any missing blocks from disk and retrying as needed. The read can
@@ -229,13 +237,13 @@ impl DataFileTable {
         &self,
         mut read: impl FnMut() -> Result<T>,
     ) -> Result<T> {
-        let mut needed_blocks = NeededBlocks::default();
+        let mut needed_values = NeededValues::default();
         loop {
-            let response = self.attempt(&mut needed_blocks, &mut read);
-            if response.is_ok() || !needed_blocks.has_missing_blocks() {
+            let response = self.attempt(&mut needed_values, &mut read);
+            if response.is_ok() || !needed_values.has_missing() {
                 return response;
             }
-            self.fetch(&mut needed_blocks).await;
+            self.fetch(&mut needed_values).await;
             // A fetch need not wait, and every attempt may do a whole step's work.
             yield_now().await;
         }
@@ -297,16 +305,8 @@ impl ColdValues for DataFileTable {
         };
         self.reads.fetch_add(1, Ordering::Relaxed);
 
-        // An empty value is in no block.
-        let Some(number) = file.block_of(position) else { return Ok(Bytes::new()) };
-        match self.blocks.try_read(&file, number) {
-            Ok(Some(records)) => {
-                // Copy values that are much smaller than their block. A slice would keep the whole
-                // block in memory, which admission control does not account for.
-                let value = file.value_in(position, number, &records);
-                let is_short = value.len() < records.len() / 4 * 3;
-                Ok(if is_short { Bytes::copy_from_slice(&value) } else { value })
-            }
+        match self.blocks.try_read(&file, position) {
+            Ok(Some(value)) => Ok(value),
             Ok(None) => Err(Error::Unreadable),
             Err(Corrupt) => {
                 self.corruption.report(id);
@@ -374,22 +374,22 @@ mod tests {
         store: &Store,
         last: i64,
     ) -> (Result<Vec<Bytes>>, usize) {
-        let mut needed_blocks = NeededBlocks::default();
+        let mut needed_values = NeededValues::default();
         let mut attempts = 0;
         loop {
             let value = |main| store.value_of(Revision::new(main, 0)).unwrap();
-            let values = table.attempt(&mut needed_blocks, || (2..=last).map(value).collect());
+            let values = table.attempt(&mut needed_values, || (2..=last).map(value).collect());
             attempts += 1;
             assert!(attempts < 100, "the read should complete");
-            if !needed_blocks.has_missing_blocks() {
+            if !needed_values.has_missing() {
                 return (values, attempts);
             }
-            table.fetch(&mut needed_blocks).await;
+            table.fetch(&mut needed_values).await;
         }
     }
 
     #[tokio::test]
-    async fn fetched_blocks_are_held_until_the_read_completes() {
+    async fn fetched_values_are_held_until_the_read_completes() {
         // Each value fills a block, and a block is larger than the cache.
         const LAST: i64 = 21;
         let disk = MemDisk::new();

@@ -4,7 +4,7 @@ use super::{apply_metrics, member_log};
 use crate::authenticator::Authenticator;
 use crate::consensus::{Event, Installed, PendingTable, RaftStatus, Replacement};
 use crate::context::Context;
-use crate::data_files::block_reader::NeededBlocks;
+use crate::data_files::block_reader::NeededValues;
 use crate::data_files::table::DataFileTable;
 use crate::integrity::policy;
 use crate::integrity::quarantine::Quarantine;
@@ -89,7 +89,7 @@ impl Applier {
         baseline_bytes: &mut usize,
     ) -> bool {
         let mut partly_applied = None;
-        let mut needed_blocks = NeededBlocks::default();
+        let mut needed_values = NeededValues::default();
         let last_index = entries.last().map(|entry| entry.index);
         for chunk in entries.chunks(CHUNK_ENTRIES.get()) {
             let mut remaining = chunk;
@@ -100,14 +100,14 @@ impl Applier {
                 // missed.
                 let repair_round = self.files.corruption.round();
                 let ChunkResult { applied_count, conf_changes, is_blocked_on_value, value_bytes } =
-                    self.files.attempt(&mut needed_blocks, || {
+                    self.files.attempt(&mut needed_values, || {
                         self.apply_chunk(remaining, &mut partly_applied)
                     });
                 let (applied, rest) = remaining.split_at(applied_count);
                 remaining = rest;
 
                 if let Some(index) = applied.last().map(|entry| entry.index) {
-                    needed_blocks.release();
+                    needed_values.release();
                     // The values may be larger than the entries: a short put with `ignore_value`
                     // copies the old value into memory.
                     let bytes = applied.iter().map(|entry| entry.data.len() as u64).sum();
@@ -120,13 +120,13 @@ impl Applier {
                 // If the next entry needs a value that is not in memory, read the value from disk
                 // or wait for it to be repaired.
                 let has_snapshot_arrived = if !is_blocked_on_value {
-                    needed_blocks.release();
+                    needed_values.release();
                     false
-                } else if needed_blocks.has_missing_blocks() {
-                    self.fetch(&mut needed_blocks, jobs).await
+                } else if needed_values.has_missing() {
+                    self.fetch(&mut needed_values, jobs).await
                 } else {
                     // Forget the failed block, because it may be readable the next time.
-                    needed_blocks.release();
+                    needed_values.release();
                     self.wait_for_value(&remaining[0], repair_round, jobs).await
                 };
                 if has_snapshot_arrived {
@@ -200,11 +200,11 @@ impl Applier {
 
     /// Reads the values that an entry needs from the disk. Returns true if a snapshot is to be
     /// installed instead.
-    async fn fetch(&self, needed_blocks: &mut NeededBlocks, jobs: &mut Jobs) -> bool {
+    async fn fetch(&self, needed_values: &mut NeededValues, jobs: &mut Jobs) -> bool {
         tokio::select! {
             biased;
             () = jobs.wait_for_install() => true,
-            () = self.files.fetch(needed_blocks) => false,
+            () = self.files.fetch(needed_values) => false,
         }
     }
 

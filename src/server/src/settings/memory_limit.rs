@@ -38,6 +38,11 @@ impl MemoryLimit {
         self.0 / 16
     }
 
+    /// How much of the data files the kernel can be expected to keep in its page cache.
+    pub(crate) fn page_cache_bytes(self) -> usize {
+        self.0 / 2
+    }
+
     /// The WAL segment size. Startup reads each segment into memory in full.
     pub(crate) fn segment_bytes(self) -> u64 {
         (self.0 / 8).min(64 * MIB).next_multiple_of(MIB) as u64

@@ -91,7 +91,7 @@ impl Handles {
         let lifecycle = Arc::new(Lifecycle::new(conditions, metrics.clone(), recorder.clone()));
 
         let authenticator = Arc::new(config.authenticator(env.secrets.clone()));
-        files.set_cache_bytes(config.limits.memory().cache_bytes());
+        files.set_memory_limit(config.limits.memory());
         let admission = Admission::new(&config.limits, clock.clone(), &*env.secrets);
         let hub = Hub::new(config.hub_options(env.seed), state.revision());
         let watchers = Arc::new(Watchers::new(hub, clock.clone()));

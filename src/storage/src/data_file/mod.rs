@@ -614,24 +614,33 @@ impl DataFile {
         HEADER_BYTES + (TRAILER_BYTES + self.index.len() * self.format.index_entry_bytes()) as u64
     }
 
-    /// Reads and verifies one block.
+    /// Reads adjacent blocks for a client, without verifying them. With `reads_around`, a miss also
+    /// brings the surrounding blocks into the page cache.
     ///
     /// # Errors
     ///
-    /// Fails if the block is corrupt or can't be read.
-    pub async fn block(&self, number: usize) -> Result<Bytes, StorageError> {
-        let bytes = self.read_blocks(number..number + 1).await?;
-        self.verify_block(number, bytes)
+    /// Fails if the range can't be read.
+    pub async fn read_blocks_of(
+        self: Arc<DataFile>,
+        blocks: Range<usize>,
+        reads_around: bool,
+    ) -> Result<Part, StorageError> {
+        if !reads_around {
+            return self.part(blocks).await;
+        }
+        let (offset, length) = self.extent(blocks.clone());
+        let read = read_with_retry(|| self.file.read_around(offset, length)).await;
+        let bytes = read.read_context(&self.path, offset)?;
+        Ok(Part { file: self, blocks, bytes })
     }
 
-    /// Like `block`, for a block that will not be needed again soon (see `File::read_uncached`).
+    /// Reads and verifies a block that will not be needed again soon (see `File::read_uncached`).
     async fn block_uncached(&self, number: usize) -> Result<Bytes, StorageError> {
         let (offset, length) = self.extent(number..number + 1);
         self.verify_block(number, self.read_uncached(offset, length).await?)
     }
 
-    /// Like `block`, but returns `None` if the block can't be read from the page cache, instead of
-    /// waiting for the device.
+    /// Reads and verifies a block, or returns `None` if it can't be read from the page cache.
     ///
     /// # Errors
     ///
@@ -641,7 +650,7 @@ impl DataFile {
         let mut bytes = BytesMut::zeroed(block.length());
         match self.file.try_read_at(block.offset, &mut bytes) {
             Ok(()) => self.verify_block(number, bytes.freeze()).map(Some),
-            // After an error too, the caller falls back to `block`, which repeats the read.
+            // After an error too, the caller repeats the read with `read_blocks_of`.
             Err(_) => Ok(None),
         }
     }
@@ -658,7 +667,7 @@ impl DataFile {
     }
 
     /// The offset and length of a range of blocks.
-    fn extent(&self, blocks: Range<usize>) -> (u64, usize) {
+    pub fn extent(&self, blocks: Range<usize>) -> (u64, usize) {
         let offset = self.index[blocks.start].offset;
         let end = self.index[blocks.end - 1].end();
         (offset, usize::try_from(end - offset).expect("blocks fit in memory"))
@@ -745,7 +754,7 @@ impl DataFile {
 
     /// The exclusive end of the block range that starts at `first` and fits in one read. The range
     /// always includes at least one block.
-    fn end_of_read(&self, first: usize) -> usize {
+    pub fn end_of_read(&self, first: usize) -> usize {
         let end_max = self.index[first].offset + SCAN_BYTES.get() as u64;
         // Limit the uncompressed size too, because the whole range is decompressed at once and a
         // block can expand 250-fold.
@@ -790,6 +799,21 @@ pub struct Part {
 }
 
 impl Part {
+    /// Verifies one of the blocks, and returns its records. They share no memory with other blocks.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Corrupt` if the block fails verification.
+    pub fn block(&self, number: usize) -> Result<Bytes, StorageError> {
+        let entry = &self.file.index[number];
+        let start = (entry.offset - self.file.index[self.blocks.start].offset) as usize;
+        let bytes = self.bytes.slice(start..start + entry.length());
+        let records = self.file.verify_block(number, bytes)?;
+
+        let is_slice = entry.length == entry.plain_length && self.blocks.len() > 1;
+        Ok(if is_slice { Bytes::copy_from_slice(&records) } else { records })
+    }
+
     /// Verifies the blocks, and returns their records.
     ///
     /// # Errors

@@ -10,6 +10,8 @@ use socket2::SockRef;
 use std::ffi::c_int;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSliceMut};
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::OpenOptionsExt;
@@ -74,6 +76,12 @@ impl Platform for Linux {
             }
             Err(error) => Err(error.into()),
         }
+    }
+
+    fn prefetch(&self, file: &File, range: Range<u64>) {
+        // This is only a hint, and the read that follows reports any real error.
+        let length = NonZeroU64::new(range.end - range.start);
+        let _hinted = rustix::fs::fadvise(file, range.start, length, rustix::fs::Advice::WillNeed);
     }
 
     /// Requests a write lease, which the kernel grants only if the file is not open elsewhere.
