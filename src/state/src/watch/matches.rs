@@ -19,9 +19,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// The copies for all watchers together visit each change at most this many times on average.
-const COPY_PASSES_MAX: Threshold = Threshold::new("matches/copy-passes-max", 4, 0);
+const COPY_PASSES_MAX: Threshold = Threshold::new("matches/copy-passes-max", 4, 1);
 /// A copy is made only if it saves more than its own size plus this many bytes.
-const COPY_SAVING_BYTES_MIN: Threshold = Threshold::new("matches/copy-saving-bytes-min", 512, 0);
+const COPY_SAVING_BYTES_MIN: Threshold = Threshold::new("matches/copy-saving-bytes-min", 512, 1);
 
 /// The sizes of some versions in a response, by where their bytes are now.
 #[derive(Clone, Copy, Default)]
