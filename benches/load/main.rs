@@ -16,6 +16,7 @@
 mod archive;
 mod breadth;
 mod cardinality;
+mod cgroup;
 mod churn;
 mod client;
 mod large;

@@ -66,6 +66,17 @@ impl Members {
         Ok([seconds, cpu_seconds, peak_mib].map(median))
     }
 
+    /// Starts the first member, which must be stopped. Returns how long it takes to answer a read.
+    pub(crate) async fn start_first(&mut self) -> Result<Duration> {
+        let begin = Instant::now();
+        self.cluster.spawn(0)?;
+        self.cluster.wait_ready(0, TIMEOUT)?;
+
+        let range = pb::RangeRequest { key: "absent".into(), ..Default::default() };
+        self.wait_for_keys(0, &ExpectedKeys { range, count: 0 }).await?;
+        Ok(begin.elapsed())
+    }
+
     /// Replaces the newest member. Returns the seconds and the CPU seconds that its successor takes
     /// to serve all keys.
     pub(crate) async fn replace_last(&mut self, keys: &ExpectedKeys) -> Result<[f64; 2]> {

@@ -19,6 +19,8 @@ pub(super) struct Cost {
     pub(super) cpu_us: f64,
     /// The cell's duration divided by its number of operations, which may run concurrently.
     pub(super) elapsed_us: f64,
+    /// The cell's duration.
+    pub(super) total_us: f64,
     pub(super) peak_rss_mib: f64,
 }
 
@@ -88,6 +90,7 @@ impl Meter {
         Cost {
             cpu_us: (self.cpu_seconds() - start.cpu_seconds) * 1e6 / operations as f64,
             elapsed_us: elapsed.as_secs_f64() * 1e6 / operations as f64,
+            total_us: elapsed.as_secs_f64() * 1e6,
             peak_rss_mib: usage::peak_rss_mib(self.pids()),
         }
     }

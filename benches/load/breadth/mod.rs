@@ -3,6 +3,7 @@
 //!
 //! To measure something new, add a row to `table`, and an operation to `drivers` if none fits.
 
+mod cold;
 mod drivers;
 mod meter;
 mod results;
@@ -13,7 +14,7 @@ mod table;
 use crate::DETCD;
 use crate::client::{make_certificates, text};
 use crate::members::version;
-use crate::report::{cpu_clock, page};
+use crate::report::{cpu_clock, figure, page};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use harness::usage;
@@ -45,6 +46,10 @@ pub(crate) struct BreadthOptions {
     /// Repeat each read for this much CPU time. A longer time gives steadier figures.
     #[arg(long, value_name = "MS", default_value_t = 200)]
     cell_ms: u64,
+    /// Restart before each cell, with an empty page cache and a slow disk, and run each read once.
+    /// Usually requires root.
+    #[arg(long, conflicts_with_all = ["cell_ms", "render"])]
+    cold: bool,
     /// Print the names of the cells, without measuring them.
     #[arg(long)]
     list: bool,
@@ -73,11 +78,11 @@ pub(crate) async fn run(options: &BreadthOptions) -> Result<()> {
         "--scale must be above 0 and at most 1000"
     );
     for pattern in options.patterns.chunks(1) {
-        let is_used = !table::cells(pattern, options.scale).is_empty();
+        let is_used = !table::cells(pattern, options.scale, options.cold).is_empty();
         ensure!(is_used, "no cell matches {:?}; --list prints their names", pattern[0]);
     }
 
-    let cells = table::cells(&options.patterns, options.scale);
+    let cells = table::cells(&options.patterns, options.scale, options.cold);
     if options.list {
         for cell in &cells {
             println!("{}", cell_name(&cell.label, cell.shape));
@@ -86,7 +91,7 @@ pub(crate) async fn run(options: &BreadthOptions) -> Result<()> {
     }
 
     let results = measure(&cells, options).await?;
-    println!("\n{}", summary::full(&results));
+    println!("\n{}", if options.cold { summary::cold(&results) } else { summary::full(&results) });
     let failed = cells.len() - results.cells.len();
     ensure!(failed == 0, "{failed} cells failed; see the lines marked FAILED");
     Ok(())
@@ -94,7 +99,7 @@ pub(crate) async fn run(options: &BreadthOptions) -> Result<()> {
 
 fn render(file: &Path) -> Result<()> {
     let results = Results::load(file)?;
-    let expected = table::cells(&[], 1.0);
+    let expected = table::cells(&[], 1.0, false);
     let expected = expected.iter().map(|cell| cell_name(&cell.label, cell.shape));
     let is_full = results.cells.iter().map(Measured::name).eq(expected);
     ensure!(is_full, "the manual needs a run of all cells at the default scale");
@@ -125,6 +130,7 @@ async fn measure(cells: &[Cell], options: &BreadthOptions) -> Result<Results> {
     let mut results = Results {
         servers: versions.collect::<Result<_>>()?,
         cores: std::thread::available_parallelism()?.get(),
+        is_cold: options.cold,
         other_cores: 0.0,
         cells: Vec::new(),
     };
@@ -148,12 +154,12 @@ async fn measure(cells: &[Cell], options: &BreadthOptions) -> Result<Results> {
         }
 
         for cell in cells {
-            let outcome =
-                measure_cell(cell, &mut stores, Duration::from_millis(options.cell_ms)).await;
+            let outcome = measure_cell(cell, &mut stores, options).await;
             eprint!("{} s: {}: ", begin.elapsed().as_secs(), cell_name(&cell.label, shape));
             match outcome {
                 Ok(measured) => {
-                    eprintln!("{}", summary::ratios(&measured));
+                    let cold = options.cold.then(|| figure(measured.cold_ratio()));
+                    eprintln!("{}", cold.unwrap_or_else(|| summary::ratios(&measured)));
                     results.cells.push(measured);
                 }
                 Err(error) => eprintln!("FAILED: {error:#}"),
@@ -169,10 +175,16 @@ async fn measure(cells: &[Cell], options: &BreadthOptions) -> Result<Results> {
 }
 
 /// Runs a cell on each server in turn, so that a change in the machine's speed affects all alike.
-async fn measure_cell(cell: &Cell, stores: &mut [Store<'_>], budget: Duration) -> Result<Measured> {
+async fn measure_cell(
+    cell: &Cell,
+    stores: &mut [Store<'_>],
+    options: &BreadthOptions,
+) -> Result<Measured> {
+    let budget = Duration::from_millis(if options.cold { 0 } else { options.cell_ms });
     let mut columns = Vec::new();
     for store in stores {
         let binary = store.program.binary.display().to_string();
+        let startup = if options.cold { cold::reboot(store).await? } else { Duration::ZERO };
         let work = Box::pin(cell.operation.measure(cell.interface, store, budget));
         let outcome = tokio::time::timeout(CELL_TIMEOUT, work).await;
         let cost = outcome.context("timed out").flatten().context(binary)?;
@@ -183,6 +195,7 @@ async fn measure_cell(cell: &Cell, stores: &mut [Store<'_>], budget: Duration) -
         let disk_mib = disk_bytes as f64 / f64::from(1 << 20);
         columns.push(Column {
             cost,
+            startup_us: startup.as_secs_f64() * 1e6,
             anonymous_mib: usage::anonymous_mib(&cluster.pids()),
             disk_mib,
         });

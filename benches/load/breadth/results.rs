@@ -18,6 +18,8 @@ pub(super) struct Results {
     /// The name and version of each server.
     pub(super) servers: Vec<String>,
     pub(super) cores: usize,
+    /// Whether each cell began with a cold restart.
+    pub(super) is_cold: bool,
     /// The average number of cores that other processes used, which indicates interference.
     pub(super) other_cores: f64,
     pub(super) cells: Vec<Measured>,
@@ -35,6 +37,8 @@ pub(super) struct Measured {
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Column {
     pub(super) cost: Cost,
+    /// In the cold mode, the time from the restart to the first response.
+    pub(super) startup_us: f64,
     /// The anonymous memory of all members after the cell.
     pub(super) anonymous_mib: f64,
     /// The disk usage of all members after the cell.
@@ -53,6 +57,12 @@ impl Results {
     }
 }
 
+impl Column {
+    pub(super) fn restart_to_end_us(&self) -> f64 {
+        self.startup_us + self.cost.total_us
+    }
+}
+
 impl Measured {
     pub(super) fn name(&self) -> String {
         cell_name(&self.label, self.shape)
@@ -61,6 +71,11 @@ impl Measured {
     /// A server's CPU time over etcd's.
     pub(super) fn ratio(&self, server: usize) -> f64 {
         self.columns[server].cost.cpu_us / self.columns[ETCD].cost.cpu_us
+    }
+
+    /// detcd's time from a cold restart to the end of the cell, over etcd's.
+    pub(super) fn cold_ratio(&self) -> f64 {
+        self.columns[DETCD].restart_to_end_us() / self.columns[ETCD].restart_to_end_us()
     }
 
     /// Whether detcd's peak RSS is higher than this server's.

@@ -1,7 +1,8 @@
 //! The stores that cells run on. Each is loaded once, with the same contents on every server.
 
+use crate::cgroup::Cgroup;
 use crate::client::objects::{self, NAMESPACES};
-use crate::client::{LARGE_QUOTA, auth, connect, find_leader, kv, requests, shuffle, text};
+use crate::client::{LARGE_QUOTA, auth, connect, find_leader, kv, mix, requests, shuffle, text};
 use crate::members::{Members, start_with_tls};
 use anyhow::Result;
 use bytes::Bytes;
@@ -34,6 +35,8 @@ pub(super) enum Kind {
     Fresh,
     /// Half rewritten, and compacted after many short-lived keys.
     Aged,
+    /// Fresh, with values from 20 bytes to 200 kB.
+    Mixed,
     /// Fresh, with mTLS, authentication and simple tokens.
     Secured,
     /// Like `Secured`, with JWTs.
@@ -63,6 +66,8 @@ pub(super) struct Store<'a> {
     pub(super) shape: Shape,
     pub(super) program: &'a Program,
     pub(super) members: Members,
+    /// Set in the cold mode. Declared after `members`, because only an empty cgroup can be removed.
+    pub(super) slow_disk: Option<Cgroup>,
     /// Where clients connect: a follower, if there is one.
     pub(super) url: String,
     /// The revision before the last [`Shape::updates`] puts of the load.
@@ -84,14 +89,27 @@ impl Shape {
         format!("{:?}-{}k", self.kind, self.keys / 1000).to_lowercase()
     }
 
+    /// The average size of a value.
     pub(super) fn value_bytes(self) -> usize {
         if self.kind == Kind::Aged { 2048 } else { 1024 }
+    }
+
+    /// The size of this key's value.
+    pub(super) fn value_bytes_of(self, key: &[u8]) -> usize {
+        if self.kind != Kind::Mixed {
+            return self.value_bytes();
+        }
+        match key.iter().fold(0, |hash, byte| mix(hash ^ u64::from(*byte))) % 500 {
+            0 => 200_000,
+            1..=50 => 5000,
+            small => small as usize / 2 - 5,
+        }
     }
 
     /// The number of keys that the load updates at its end, each in a revision of its own.
     pub(super) fn updates(self) -> u64 {
         match self.kind {
-            Kind::Fresh | Kind::Aged => self.keys / 2,
+            Kind::Fresh | Kind::Aged | Kind::Mixed => self.keys / 2,
             Kind::Secured | Kind::Jwt | Kind::Cluster => self.keys / 10,
         }
     }
@@ -113,7 +131,9 @@ impl Shape {
 
     /// Gives that key a new value.
     pub(super) fn put(self, pass: u64, position: u64) -> pb::PutRequest {
-        requests::put(self.key(pass, position), text((pass << 32) + position, self.value_bytes()))
+        let key = self.key(pass, position);
+        let value = text((pass << 32) + position, self.value_bytes_of(&key));
+        requests::put(key, value)
     }
 
     /// The key of the load's last update, which is its only change since `old_revision`.
@@ -161,7 +181,14 @@ impl<'a> Store<'a> {
         if matches!(shape.kind, Kind::Secured | Kind::Jwt) {
             auth::enable(&channel, Type::Readwrite).await?;
         }
-        Ok(Store { shape, program, members: Members::new(cluster), url, old_revision })
+        Ok(Store {
+            shape,
+            program,
+            members: Members::new(cluster),
+            slow_disk: None,
+            url,
+            old_revision,
+        })
     }
 
     /// The first revision of the last tenth of the load's updates, and their number.
@@ -189,7 +216,7 @@ pub(super) async fn concurrently(
 
 fn start(kind: Kind, program: &Program, certificates: &Certificates) -> Result<Cluster> {
     let mut cluster = match kind {
-        Kind::Fresh | Kind::Aged => Cluster::prepare(&program.binary, 1, &[])?,
+        Kind::Fresh | Kind::Aged | Kind::Mixed => Cluster::prepare(&program.binary, 1, &[])?,
         Kind::Secured | Kind::Jwt => certificates.prepare(&program.binary, 1, true)?,
         Kind::Cluster => Cluster::prepare(&program.binary, 3, &[])?,
     };
@@ -206,7 +233,7 @@ fn start(kind: Kind, program: &Program, certificates: &Certificates) -> Result<C
 
     match kind {
         Kind::Secured | Kind::Jwt => start_with_tls(cluster),
-        Kind::Fresh | Kind::Aged | Kind::Cluster => Ok(cluster.start_all()?),
+        Kind::Fresh | Kind::Aged | Kind::Mixed | Kind::Cluster => Ok(cluster.start_all()?),
     }
 }
 

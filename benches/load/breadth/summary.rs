@@ -45,6 +45,31 @@ pub(super) fn full(results: &Results) -> String {
     text + &format!("\nOther processes used {:.2} cores on average.\n", results.other_cores)
 }
 
+/// Every cell of a cold run, with the worst ratio first.
+pub(super) fn cold(results: &Results) -> String {
+    let mut cells = Vec::from_iter(&results.cells);
+    cells.sort_by(|a, b| b.cold_ratio().total_cmp(&a.cold_ratio()));
+
+    let mut table = markdown_table("Cell | Ratio | Restart to end ms | Startup ms | Elapsed ms/op");
+    for cell in &cells {
+        table.add_row([
+            cell.name(),
+            figure(cell.cold_ratio()),
+            figures(cell, |column| column.restart_to_end_us() / 1e3),
+            figures(cell, |column| column.startup_us / 1e3),
+            figures(cell, |column| column.cost.elapsed_us / 1e3),
+        ]);
+    }
+
+    let counts = count_row("All", cells.iter().map(|cell| cell.cold_ratio()).collect());
+    format!(
+        "Figures are for {}.\n\n{table}\n\n{COUNT_HEADER}{counts}\n\
+         Other processes used {:.2} cores on average.\n",
+        results.servers.join(" / "),
+        results.other_cores
+    )
+}
+
 /// The section of the manual: counts by interface, and every cell in which etcd is better.
 pub(super) fn page(results: &Results) -> String {
     let mut text = format!(
@@ -160,7 +185,7 @@ mod tests {
     /// The figures are the CPU time and peak RSS of etcd, detcd and the baseline.
     fn cell(label: &str, kind: Kind, size: usize, figures: [(f64, f64); 3]) -> Measured {
         let columns = figures.map(|(cpu_us, peak_rss_mib)| Column {
-            cost: Cost { cpu_us, peak_rss_mib, elapsed_us: 0.0 },
+            cost: Cost { cpu_us, peak_rss_mib, ..Cost::default() },
             ..Column::default()
         });
         Measured { label: label.into(), shape: kind.shapes(1.0)[size], columns: columns.into() }
@@ -174,7 +199,7 @@ mod tests {
             cell("grpc/scan", Kind::Aged, 1, [(100.0, 50.0), (120.0, 40.0), (50.0, 40.0)]),
         ];
         let servers = ["etcd", "new", "old"].map(String::from).into();
-        Results { servers, cores: 2, other_cores: 0.0, cells }
+        Results { servers, cores: 2, is_cold: false, other_cores: 0.0, cells }
     }
 
     #[test]

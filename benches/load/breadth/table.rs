@@ -2,14 +2,15 @@
 
 use super::drivers::Interface::{self, Ctl, Grpc, Http, Mtls, Token, Utl, WebSocket};
 use super::drivers::Operation::{self as Op, Tool};
-use super::drivers::{Admin, Gateway, Lease, Output, Read, Watch, Write};
-use super::store::Kind::{self, Aged, Cluster, Fresh, Jwt, Secured};
+use super::drivers::{Admin, Bystander, Gateway, Lease, Output, Read, Watch, Write};
+use super::store::Kind::{self, Aged, Cluster, Fresh, Jwt, Mixed, Secured};
 use super::store::Shape;
 
 type Targets = &'static [(Interface, Kind)];
 
 const FRESH: Targets = &[(Grpc, Fresh)];
 const AGES: Targets = &[(Grpc, Fresh), (Grpc, Aged)];
+const SIZES: Targets = &[(Grpc, Fresh), (Grpc, Aged), (Grpc, Mixed)];
 const CLUSTER: Targets = &[(Grpc, Cluster)];
 const AGES_CLUSTER: Targets = &[(Grpc, Fresh), (Grpc, Aged), (Grpc, Cluster)];
 const SECURED: Targets = &[(Mtls, Secured), (Token, Secured), (Token, Jwt)];
@@ -34,14 +35,14 @@ const ROWS: &[(&str, Targets, Op)] = &[
     ("get", SECURED, Op::Read(Read::Get)),
     ("get", HTTP, Op::Gateway(Gateway::Get)),
     ("get", FORMATS, Tool("get {key}", Output::OneKey)),
-    ("get-serializable", AGES, Op::Read(Read::SerializableGet)),
+    ("get-serializable", SIZES, Op::Read(Read::SerializableGet)),
     ("get-old", AGES, Op::Read(Read::OldGet)),
     ("txn-read", AGES, Op::Read(Read::Txn)),
     ("txn-read", CTL, Tool("txn < \nget {key}\n\n\n", Output::OneKey)),
     ("namespace", AGES, Op::Read(Read::Namespace)),
     ("count", AGES, Op::Read(Read::Count)),
     ("count-old", AGES, Op::Read(Read::OldCount)),
-    ("page", AGES, Op::Read(Read::Page)),
+    ("page", SIZES, Op::Read(Read::Page)),
     ("page", SECURED, Op::Read(Read::Page)),
     ("page", HTTP, Op::Gateway(Gateway::Page)),
     ("page-old", AGES, Op::Read(Read::OldPage)),
@@ -61,12 +62,12 @@ const ROWS: &[(&str, Targets, Op)] = &[
     ("watch-history", AGES, Op::Watch(Watch::History { prev_kv: false })),
     ("watch-history", STREAMS, Op::Gateway(Gateway::WatchHistory)),
     ("watch-history", FORMATS, Tool("watch --prefix {all} --rev={recent}", Output::RecentEvents)),
-    ("watch-history-prev-kv", AGES, Op::Watch(Watch::History { prev_kv: true })),
-    ("range-stream", AGES, Op::Read(Read::Stream)),
+    ("watch-history-prev-kv", SIZES, Op::Watch(Watch::History { prev_kv: true })),
+    ("range-stream", SIZES, Op::Read(Read::Stream)),
     ("range-descending", AGES, Op::Read(Read::Descending)),
     ("range-newest", AGES, Op::Read(Read::Newest)),
     ("range-modified", AGES, Op::Read(Read::Modified)),
-    ("range", AGES, Op::Read(Read::All)),
+    ("range", SIZES, Op::Read(Read::All)),
     ("range", HTTP, Op::Gateway(Gateway::Range)),
     ("range", FORMATS, Tool("get --prefix {tenth}", Output::TenthOfKeys)),
     ("hash", AGES, Op::Admin(Admin::Hash)),
@@ -78,13 +79,15 @@ const ROWS: &[(&str, Targets, Op)] = &[
     ("hash-kv", UTL, Tool("hashkv {backup} -w json", Output::Text("hashRevision"))),
 
     // Writes that keep all the loaded keys.
+    ("watch-delay-in-replay", SIZES, Op::Watch(Watch::Delay(Bystander::Replay))),
+    ("watch-delay-in-scan", SIZES, Op::Watch(Watch::Delay(Bystander::Scan))),
     ("put", AGES_CLUSTER, Op::Write(Write::Put)),
     ("put", SECURED, Op::Write(Write::Put)),
     ("put", HTTP, Op::Gateway(Gateway::Put)),
     ("put", CTL, Tool("put {key} {value} --prev-kv", Output::ChangedKey)),
     ("put-one-client", FRESH, Op::Write(Write::SingleClientPut)),
     ("put-one-client", CLUSTER, Op::Write(Write::SingleClientPut)),
-    ("put-prev-kv", AGES, Op::Write(Write::PutWithPrevious)),
+    ("put-prev-kv", SIZES, Op::Write(Write::PutWithPrevious)),
     ("txn", AGES_CLUSTER, Op::Write(Write::CompareAndSwap)),
     ("txn", SECURED, Op::Write(Write::CompareAndSwap)),
     ("txn", HTTP, Op::Gateway(Gateway::Txn)),
@@ -139,10 +142,17 @@ pub(super) fn cell_name(label: &str, shape: Shape) -> String {
 
 /// The cells whose names match any of the patterns, or all without a pattern. Cells on the same
 /// store are adjacent, and in the order of the rows.
-pub(super) fn cells(patterns: &[String], scale: f64) -> Vec<Cell> {
+pub(super) fn cells(patterns: &[String], scale: f64, is_cold: bool) -> Vec<Cell> {
     let mut cells = Vec::new();
     for &(row, targets, operation) in ROWS {
         for &(interface, kind) in targets {
+            // The other interfaces read the disk in the same way, and a delay has no CPU cost.
+            let has_cold_cell = interface == Grpc && kind != Cluster;
+            let has_warm_cell = !matches!(operation, Op::Watch(Watch::Delay(_)));
+            if !(if is_cold { has_cold_cell } else { has_warm_cell }) {
+                continue;
+            }
+
             for shape in kind.shapes(scale) {
                 let label = format!("{}/{row}", interface.name());
                 let name = cell_name(&label, shape);
@@ -168,7 +178,7 @@ mod tests {
 
     fn names(patterns: &[&str]) -> Vec<String> {
         let patterns: Vec<String> = patterns.iter().map(ToString::to_string).collect();
-        cells(&patterns, 1.0).iter().map(|cell| cell_name(&cell.label, cell.shape)).collect()
+        cells(&patterns, 1.0, false).iter().map(|cell| cell_name(&cell.label, cell.shape)).collect()
     }
 
     #[test]

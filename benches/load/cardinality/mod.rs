@@ -4,7 +4,6 @@
 //! gives the same result alone as in the full table.
 
 mod case;
-mod cgroup;
 mod counts;
 mod events;
 mod meter;

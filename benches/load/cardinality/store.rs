@@ -2,7 +2,7 @@
 
 use super::CardinalityOptions;
 use super::case::{Case, Event};
-use super::cgroup::Cgroup;
+use crate::cgroup::Cgroup;
 use crate::client::objects::with_timeout;
 use crate::client::{LARGE_QUOTA, connect, kv};
 use anyhow::{Context, Result, bail};
@@ -67,7 +67,7 @@ impl Store {
             // Make the probe wait for detcd's main thread. etcd ignores the variable.
             member.launcher = vec!["env".into(), "ETCD_CONNECTION_THREADS=0".into()];
             if let Some(limit_mib) = options.memory_limit_mib {
-                let cgroup = Cgroup::create(&member.name, limit_mib << 20)?;
+                let cgroup = Cgroup::with_memory_limit(&member.name, limit_mib << 20)?;
                 member.launcher.extend(cgroup.launcher());
                 cgroups.push(cgroup);
             }

@@ -79,13 +79,13 @@ impl Admin {
             Admin::MoveLeader => move_leader(session, store, meter).await,
             Admin::Restart => {
                 let [seconds, cpu_seconds, peak_rss_mib] = store.members.restart_all(&keys).await?;
-                Ok(Cost { cpu_us: cpu_seconds * 1e6, elapsed_us: seconds * 1e6, peak_rss_mib })
+                Ok(cost_of_start(seconds, cpu_seconds, peak_rss_mib))
             }
             Admin::Join => {
                 let [seconds, cpu_seconds] = store.members.replace_last(&keys).await?;
                 let newest = *store.members.cluster.pids().last().context("no member runs")?;
                 let peak_rss_mib = usage::peak_rss_mib(&[newest]);
-                Ok(Cost { cpu_us: cpu_seconds * 1e6, elapsed_us: seconds * 1e6, peak_rss_mib })
+                Ok(cost_of_start(seconds, cpu_seconds, peak_rss_mib))
             }
         }
     }
@@ -113,6 +113,11 @@ impl Admin {
         ensure!(is_plausible, "the response does not match the store");
         Ok(())
     }
+}
+
+fn cost_of_start(seconds: f64, cpu_seconds: f64, peak_rss_mib: f64) -> Cost {
+    let elapsed_us = seconds * 1e6;
+    Cost { cpu_us: cpu_seconds * 1e6, elapsed_us, total_us: elapsed_us, peak_rss_mib }
 }
 
 async fn member_ids(session: &Session) -> Result<Vec<u64>> {

@@ -16,7 +16,7 @@ pub(super) use leases::Lease;
 pub(super) use reads::Read;
 pub(super) use session::Interface;
 pub(super) use tools::Output;
-pub(super) use watches::Watch;
+pub(super) use watches::{Bystander, Watch};
 pub(super) use writes::Write;
 
 use super::meter::{Cost, Meter, Subject};

@@ -72,13 +72,10 @@ impl Read {
         if is_count {
             return expect("keys", responses[0].count as u64, expected);
         }
-        let value_bytes = if has_values { store.shape.value_bytes() } else { 0 };
+        let value_bytes = |key| if has_values { store.shape.value_bytes_of(key) } else { 0 };
         let pairs = responses.iter().flat_map(|response| &response.kvs);
-        expect(
-            "keys",
-            pairs.filter(|pair| pair.value.len() == value_bytes).count() as u64,
-            expected,
-        )
+        let complete = pairs.filter(|pair| pair.value.len() == value_bytes(&pair.key));
+        expect("keys", complete.count() as u64, expected)
     }
 
     /// The request with this number, and how many keys it must find.

@@ -11,7 +11,11 @@ use futures::future::try_join;
 use futures::{StreamExt, stream};
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
+use std::cell::Cell;
+use std::time::{Duration, Instant};
 use tonic::Streaming;
+
+const UPDATE_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy)]
 pub(in crate::breadth) enum Watch {
@@ -25,6 +29,17 @@ pub(in crate::breadth) enum Watch {
     Live { watchers: usize },
     /// Creates and cancels a watcher, among as many others as a tenth of the keys.
     CreateAndCancel,
+    /// The longest time from an update to its event at a watcher with `prev_kv`.
+    Delay(Bystander),
+}
+
+/// What another client does while the delay is measured.
+#[derive(Clone, Copy)]
+pub(in crate::breadth) enum Bystander {
+    /// Catches up on the load's updates, with `prev_kv`.
+    Replay,
+    /// Lists all keys in pages.
+    Scan,
 }
 
 impl Watch {
@@ -62,6 +77,10 @@ impl Watch {
                 let both = try_join(session.update(LIVE_UPDATES, CLIENTS / 10), events);
                 return meter.once(async { Ok(both.await?.0) }).await;
             }
+            Watch::Delay(bystander) => {
+                let create = pb::WatchCreateRequest { prev_kv: true, ..all };
+                return measure_delay(session, store, meter, bystander, create).await;
+            }
             Watch::CreateAndCancel => {
                 return meter.repeat(async |_| create_and_cancel(session).await).await;
             }
@@ -74,6 +93,55 @@ impl Watch {
         };
         meter.repeat(catch_up).await
     }
+}
+
+/// Sends an update every few milliseconds while `bystander` runs.
+async fn measure_delay(
+    session: &Session,
+    store: &Store<'_>,
+    meter: &Meter,
+    bystander: Bystander,
+    create: pb::WatchCreateRequest,
+) -> Result<Cost> {
+    // The bystander has its own connection, so that only the server can delay the events.
+    let other = Session::open(session.interface, store).await?;
+    let mut live = open(session, vec![create.clone()]).await?;
+    let mut longest = Duration::ZERO;
+    let is_done = Cell::new(false);
+
+    let disturb = async {
+        match bystander {
+            Bystander::Replay => {
+                let start_revision = store.old_revision + 1;
+                let create = pb::WatchCreateRequest { start_revision, ..create };
+                let mut stream = open(&other, vec![create]).await?;
+                let mut events = 0;
+                while events < store.shape.updates() {
+                    events += next(&mut stream).await?.events.len() as u64;
+                }
+            }
+            Bystander::Scan => {
+                for first in (0..NAMESPACES).step_by(10) {
+                    other.range(range_of(first..first + 10)).await?;
+                }
+            }
+        }
+        is_done.set(true);
+        anyhow::Ok(())
+    };
+    let update = async {
+        for position in (0..).take_while(|_| !is_done.get()) {
+            let begin = Instant::now();
+            let put = session.put(store.shape.put(pass::CELL, position));
+            try_join(put, receive(&mut live, 1, true)).await?;
+            longest = longest.max(begin.elapsed());
+            tokio::time::sleep(UPDATE_PAUSE).await;
+        }
+        Ok(1)
+    };
+
+    let cost = meter.once(async { Ok(try_join(update, disturb).await?.0) }).await?;
+    Ok(Cost { elapsed_us: longest.as_secs_f64() * 1e6, ..cost })
 }
 
 /// Opens a stream, and waits until it has created these watchers.
