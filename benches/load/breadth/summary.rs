@@ -4,7 +4,7 @@ use super::results::{BASELINE, Column, DETCD, ETCD, Measured, Results};
 use crate::report::{figure, markdown_table, median};
 use std::collections::BTreeMap;
 
-/// The default sizes of detcd's value cache and block cache, added up.
+/// A store below this size is mostly served from detcd's memory.
 const CACHE_BYTES: u64 = 20 << 20;
 /// How many times the CPU time may grow with ten times the data.
 const GROWTH_MAX: f64 = 15.0;

@@ -169,7 +169,7 @@ flags! {
     );
     pub resident_bytes: u64 = on(
         "resident-bytes",
-        "16777216",
+        "4194304",
         "Size of the in-memory value cache, in bytes. Other values are read from disk (detcd \
          only).",
     );

@@ -62,7 +62,7 @@ fn defaults_to_single_member_cluster() {
         (config.flags.snapshot_count, config.flags.snapshot_catchup_entries),
         (10_000, 5_000)
     );
-    assert_eq!(config.flags.resident_bytes, 16 << 20);
+    assert_eq!(config.flags.resident_bytes, 4 << 20);
     assert_eq!(config.listen_client_urls[0].text, "http://localhost:2379");
     assert!(config.flags.pre_vote && config.log.is_json && config.warnings.is_empty());
 }
