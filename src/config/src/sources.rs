@@ -267,14 +267,20 @@ mod tests {
         prop_oneof![4 => real, 1 => "-{0,2}[a-z-]{0,12}=?.{0,4}"]
     }
 
+    /// Whether an error quotes this argument, or names its flag.
+    fn is_named(arg: &str, error: &str) -> bool {
+        let name = arg.trim_start_matches('-').split('=').next().unwrap();
+        error.contains(&format!("{arg:?}")) || error.contains(&format!("-{name}"))
+    }
+
     proptest! {
         #[test]
-        fn arbitrary_command_lines_do_not_panic(
+        fn rejection_of_a_command_line_names_an_argument(
             args in prop::collection::vec(argument(), 0..6),
         ) {
-            // This only checks that there is no panic. The tests above check the results.
-            let read = parse(&args.iter().map(String::as_str).collect::<Vec<_>>());
-            prop_assert!(read.is_ok() || read.is_err_and(|error| !error.is_empty()));
+            if let Err(error) = parse(&args.iter().map(String::as_str).collect::<Vec<_>>()) {
+                prop_assert!(args.iter().any(|arg| is_named(arg, &error)), "{}", error);
+            }
         }
     }
 }

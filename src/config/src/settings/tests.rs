@@ -253,16 +253,19 @@ fn config_file_replaces_flags_and_environment() {
 
 proptest! {
     #[test]
-    fn arbitrary_flag_values_do_not_panic(
+    fn malformed_value_is_rejected_with_its_flag(
         at in 0..flags::FLAGS.len(),
         value in prop_oneof![".{0,12}", "[0-9]{1,25}", "[a-z]{0,3}=?https?://[a-z0-9:./]{0,9}"],
     ) {
         let flag = flags::FLAGS[at];
         let mut given = ExplicitFlags::default();
         prop_assert!(given.set(flag.name, &value));
-        // This only checks that there is no panic.
+
         let read = Config::new(given);
-        prop_assert!(read.is_ok() || flag.name != "name" || value.is_empty());
+        if let Err(cause) = raw::check(&flag, &value) {
+            let expected = format!("invalid value {value:?} for {}: {cause}", flag.name);
+            prop_assert_eq!(read.err(), Some(ConfigError::Invalid(expected)));
+        }
     }
 }
 
