@@ -18,15 +18,6 @@ use std::time::Duration;
 /// The path for `--config-file`.
 pub const CONFIG_FILE: &str = "/etc/detcd.yaml";
 
-/// Limits that the server no longer has. Saved plans may still name them, so they are ignored.
-const FORMER_LIMITS: [&str; 5] = [
-    "max_unsent_bytes",
-    "max_json_bytes",
-    "max_arriving_bytes",
-    "max_open_call_bytes",
-    "max_window_bytes",
-];
-
 /// The settings that differ between members, or between two starts of one member.
 #[derive(Clone, Debug, Default)]
 pub struct Start {
@@ -174,7 +165,7 @@ pub fn adjust_config(options: &Options, is_old: bool, mut config: ServerConfig) 
             "first_segment_bytes" => config.first_segment_bytes = value,
             "hint_file_bytes" => config.checkpoints.hint_file_bytes = value,
             "rollback_time_ms" => config.rollback_time = Duration::from_millis(value),
-            name => assert!(FORMER_LIMITS.contains(&name), "there is no limit {name}"),
+            name => panic!("there is no limit {name}"),
         }
     }
     config
