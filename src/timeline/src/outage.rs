@@ -201,9 +201,13 @@ fn leaderless(timeline: &Timeline) -> Periods {
 
 /// A leader that is paused or partitioned keeps its role until it steps down or is replaced.
 fn blocked_leaders(record: &Record, timeline: &Timeline) -> Vec<(Period, String)> {
-    let mut blocked = Vec::new();
     // In etcd's logs, a leader also seems to keep its role if its successor's log is missing.
-    for leadership in timeline.leaderships.iter().filter(|_| !record.is_lower_bound) {
+    if record.is_lower_bound {
+        return Vec::new();
+    }
+
+    let mut blocked = Vec::new();
+    for leadership in &timeline.leaderships {
         let Some(member) = leadership.member else { continue };
         let lane = &timeline.members[member];
 

@@ -37,7 +37,8 @@ impl WalDirFlag {
         if !Wal::exists(&disk, requested).await? && !requested.join("lock").exists() {
             return Err(WalDirError::NoWal(requested.clone()));
         }
-        if let Some(origin) = origin.filter(|_| !is_at_origin)
+        if !is_at_origin
+            && let Some(origin) = origin
             && let Ok(in_use) = wal_location::find(&disk, &origin).await
             && is_same_directory(&in_use, requested)
         {

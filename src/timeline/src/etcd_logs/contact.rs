@@ -48,7 +48,7 @@ struct Failure<'a> {
 impl<'a> Contact<'a> {
     pub(super) fn of(observer: &'a Member, peer: &Member) -> Contact<'a> {
         let mut contact = Contact::default();
-        let Some(id) = peer.id.filter(|_| peer.id != observer.id) else { return contact };
+        let Some(id) = peer.id.filter(|id| Some(*id) != observer.id) else { return contact };
 
         contact.arrivals.extend(observer.facts().filter(|fact| is_from(&fact.event, id)));
         let mut failures = Vec::new();

@@ -30,7 +30,8 @@ impl Downtime<'_> {
     pub(super) fn leaderless(&self) -> Periods {
         let voters = &self.diagnosis.member_list.voters;
         let mut changes = Vec::new();
-        for &voter in voters.iter().filter(|_| self.knows_voters) {
+        let known_voters = if self.knows_voters { &voters[..] } else { &[] };
+        for &voter in known_voters {
             let stopped = self.findings.iter().filter(|finding| {
                 let kinds = [CauseKind::Down, CauseKind::Paused];
                 kinds.iter().any(|kind| finding.fault == Fault::Member(*kind, voter))
@@ -59,7 +60,7 @@ impl Downtime<'_> {
         let mut periods = Vec::new();
         for (position, (leader, gap)) in self.periods().enumerate() {
             let within = proven.intersection(&Periods::one(&gap));
-            let Some(first) = within.iter().next().filter(|_| leader.is_none()) else { continue };
+            let (None, Some(first)) = (leader, within.iter().next()) else { continue };
 
             // Followers notice the loss of their leader up to two election timeouts late.
             if position > 0 && first.start <= gap.start + 2 * self.election_us {

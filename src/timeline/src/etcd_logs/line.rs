@@ -95,7 +95,8 @@ fn server_line(message: &str, caller: &str, fields: &Value) -> Line {
     let (raft_writer, raft_event) = match words[..] {
         ["raft.node:", writer, ..] | [writer, ..] if id(writer).is_some() => {
             let event = raft_event(&words);
-            (id(writer).filter(|_| event.is_some() || fields["logger"] == "raft"), event)
+            let is_from_raft = event.is_some() || fields["logger"] == "raft";
+            (if is_from_raft { id(writer) } else { None }, event)
         }
         _ => (None, None),
     };

@@ -117,9 +117,13 @@ impl Member {
     /// When it ran without a leader, even if the others had one. Its clients then get
     /// `etcdserver: no leader`, or time out.
     pub(super) fn leaderless(&self) -> Periods {
-        let mut periods: Vec<Period> = Vec::new();
         // Without info lines, the end of such a period is not logged.
-        for process in self.processes.iter().filter(|_| self.has_info) {
+        if !self.has_info {
+            return Periods::default();
+        }
+
+        let mut periods: Vec<Period> = Vec::new();
+        for process in &self.processes {
             let mut shown_at = None;
             for fact in &process.facts {
                 if matches!(fact.event, LogEvent::Leader { new: Some(_), .. }) {

@@ -98,7 +98,8 @@ impl EtcdLogs {
         if !lists_voters {
             observations.recordings[0].writer.members = member_list.voters.len().max(3);
         }
-        let blockers = findings.iter().filter(|_| knows_voters).filter_map(Finding::cause);
+        let blockers = if knows_voters { &findings[..] } else { &[] };
+        let blockers = blockers.iter().filter_map(Finding::cause);
         let diagnosis = Diagnosis {
             lost_quorums: lost_quorums(&observations, &member_list, blockers.collect()),
             causes: findings.iter().filter_map(smallest_cause).collect(),

@@ -179,18 +179,17 @@ mod tests {
     #[test]
     fn size_is_bounded_after_decompression() {
         let bomb = GzEncoder::new(io::repeat(b'x').take(20_000), Compression::fast());
-        let mut records = Records::new(Path::new("bomb.gz"), bomb, 10_000).expect("it is gzip");
+        let mut records = Records::new(Path::new("bomb.gz"), bomb, 10_000).unwrap();
         assert!(matches!(records.read(), Err(LogError::TooLarge { .. })));
     }
 
     #[test]
     fn overlong_line_counts_once() {
         let text = "x".repeat(2 * LINE_BYTES_MAX as usize) + "\nnext";
-        let mut records =
-            Records::new(Path::new(""), text.as_bytes(), FILE_BYTES_MAX).expect("it is text");
-        records.read().expect("it is readable");
+        let mut records = Records::new(Path::new(""), text.as_bytes(), FILE_BYTES_MAX).unwrap();
+        records.read().unwrap();
 
-        let next = records.read().expect("it is readable").expect("there is a second line");
+        let next = records.read().unwrap().expect("there is a second line");
         assert_eq!((next.line, &*next.text), (2, "next"));
     }
 }

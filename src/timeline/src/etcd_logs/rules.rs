@@ -288,8 +288,10 @@ impl<'a> Rules<'a> {
             // A member that loses its connections keeps its leader for a little longer.
             let is_refused = closed.overlaps(&period);
             let mut borders = explained.clone();
-            for observer in observers.iter().filter(|_| !is_refused) {
-                borders = borders.union(&self.long_leaderless(*observer));
+            if !is_refused {
+                for observer in observers.iter() {
+                    borders = borders.union(&self.long_leaderless(*observer));
+                }
             }
             if !is_significant(&period, &borders) {
                 continue;
