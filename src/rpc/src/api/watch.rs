@@ -83,9 +83,8 @@ struct WatchStream {
     responses_sent: usize,
     /// Completes when this stream may send again; see `RESPONSES_PER_BATCH`.
     pacing: Option<BoxFuture<'static, ()>>,
-    /// The next batch of events and its pending memory reservation.
-    reservation: Option<(Batch, BoxFuture<'static, Result<(), Error>>)>,
-    /// The memory charged to this stream for events still queued in the watch hub.
+    reservation: Option<Reservation>,
+    /// The memory charged to this stream for unsent events; see `charge_unsent`.
     buffered_bytes: usize,
     /// `None` once the client has closed its sending side.
     requests: Option<Requests<WatchRequest>>,
@@ -93,6 +92,13 @@ struct WatchStream {
     subject: fn(&WatchCreateRequest) -> Subject,
     /// Counts the streams whose requests could not be read.
     failures: IntCounter,
+}
+
+/// A wait for the memory to send some events.
+struct Reservation {
+    /// `None` once their watcher has been canceled.
+    batch: Option<Batch>,
+    wait: BoxFuture<'static, Result<(), Error>>,
 }
 
 impl WatchStream {
@@ -115,57 +121,78 @@ impl WatchStream {
     }
 
     /// The next response. Large events stay queued in the watch hub until there is memory to encode
-    /// them. If that reservation fails, their watcher is canceled.
+    /// them, while small responses pass. If that reservation fails, their watcher is canceled.
     fn poll_response(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<WatchResponse, Error>>> {
         loop {
-            if let Some((batch, reservation)) = &mut self.reservation {
-                if ready!(reservation.poll_unpin(cx)).is_err() {
-                    self.session.cancel_for_memory(*batch);
-                }
-                self.reservation = None;
-            }
+            self.poll_reservation(cx);
 
-            // Take the next batch of events from the watch hub only if memory has been reserved for
-            // it.
-            let mut next = None;
+            let is_waiting = self.reservation.is_some();
+            let mut accepted = None;
+            let mut refused = None;
             let polled = self.session.poll_next(cx, &mut |batch| {
-                let is_reserved = self.permit.try_reserve(encoding_bytes(&self.permit, batch));
-                next = Some((batch, is_reserved));
-                is_reserved
+                let bytes = encoding_bytes(&self.permit, batch);
+                let has_memory = if is_waiting {
+                    bytes <= FREE_BYTES.get()
+                } else {
+                    self.permit.try_reserve(bytes)
+                };
+                if has_memory {
+                    accepted = Some(batch);
+                } else {
+                    refused.get_or_insert(batch);
+                }
+                has_memory
             });
+            self.charge_unsent(&polled, accepted);
 
-            // Each response replaces the reservation, so events that are still being read from disk
-            // need a charge of their own.
-            let reserved_bytes = if polled.is_ready() { 0 } else { self.permit.data_bytes() };
-            let loading_bytes = self.session.loading_bytes().saturating_sub(reserved_bytes);
-
-            match (polled, next) {
-                // There are events, but no memory for them yet.
-                (Poll::Pending, Some((batch, false))) => {
-                    self.charge_buffered(batch.queued_bytes.max(loading_bytes));
-                    let permit = self.permit.clone();
-                    let wait = async move { permit.wait_for(encoding_bytes(&permit, batch)).await };
-                    self.reservation = Some((batch, wait.boxed()));
-                }
-                // The remaining fragments are still queued, so they stay charged.
-                (Poll::Ready(Some(Ok(response))), next) if response.fragment => {
-                    let first = next.map(|(batch, _)| batch.queued_bytes + loading_bytes);
-                    self.charge_buffered(first.unwrap_or(self.buffered_bytes));
-                    return Poll::Ready(Some(Ok(response)));
-                }
-                (polled, _) => {
-                    self.charge_buffered(loading_bytes);
-                    return polled;
-                }
-            }
+            // A wait begins only without a response, whose own reservation it would replace.
+            let (Poll::Pending, None, Some(batch)) = (&polled, &self.reservation, refused) else {
+                return polled;
+            };
+            let permit = self.permit.clone();
+            let wait = async move { permit.wait_for(encoding_bytes(&permit, batch)).await };
+            self.reservation = Some(Reservation { batch: Some(batch), wait: wait.boxed() });
         }
     }
 
-    /// Charges the client's memory budget for events queued in the watch hub. Small amounts are not
-    /// charged.
+    /// Ends the wait for memory if it is over.
+    fn poll_reservation(&mut self, cx: &mut Context<'_>) {
+        let Some(Reservation { batch, wait }) = &mut self.reservation else { return };
+        let Poll::Ready(outcome) = wait.poll_unpin(cx) else { return };
+        match (*batch, outcome) {
+            (Some(_), Ok(())) => {}
+            (Some(batch), Err(_)) => self.session.cancel_for_memory(batch),
+            (None, _) => self.permit.shrink_to(0),
+        }
+        self.reservation = None;
+    }
+
+    /// Charges for the events that have left the hub's queues, but are not in `polled`: those being
+    /// read from disk, and the remaining fragments of the `accepted` batch.
+    fn charge_unsent(
+        &mut self,
+        polled: &Poll<Option<Result<WatchResponse, Error>>>,
+        accepted: Option<Batch>,
+    ) {
+        // A load has a reservation, but only until the next response replaces it.
+        let reserved_bytes = if polled.is_ready() { 0 } else { self.permit.data_bytes() };
+        let size = self.session.loading_size();
+        let loading_bytes =
+            (self.permit.response_bytes(size) - size.bytes).saturating_sub(reserved_bytes);
+
+        match polled {
+            Poll::Ready(Some(Ok(response))) if response.fragment => {
+                let first = accepted.map(|batch| batch.queued_bytes + loading_bytes);
+                self.charge_buffered(first.unwrap_or(self.buffered_bytes));
+            }
+            _ => self.charge_buffered(loading_bytes),
+        }
+    }
+
+    /// Charges the client's memory budget for unsent events. Small amounts are not charged.
     fn charge_buffered(&mut self, bytes: usize) {
         let bytes = if bytes > FREE_BYTES.get() { bytes } else { 0 };
         if bytes != self.buffered_bytes {
@@ -273,10 +300,13 @@ impl Stream for WatchStream {
         if this.responses_sent.is_multiple_of(RESPONSES_PER_BATCH.get()) {
             this.pacing = Some(this.permit.pace(WorkKind::Events));
         }
-        if let Some(Ok(WatchResponse { events, canceled, .. })) = &response {
+        if let Some(Ok(WatchResponse { watch_id, events, canceled, .. })) = &response {
             // A watcher has ended, so release its memory and its share of the watcher limit.
             if *canceled {
                 this.update_watcher_charge();
+                if let Some(reservation) = &mut this.reservation {
+                    reservation.batch.take_if(|batch| batch.watch_id == *watch_id);
+                }
             }
             // etcd counts each previous value as a read, so this metric does too.
             let reads = events.iter().filter(|event| event.prev_kv.is_some()).count();

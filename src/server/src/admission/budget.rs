@@ -278,12 +278,6 @@ impl Budget {
         is_scarce && !self.is_small(flow, 0)
     }
 
-    /// Whether RPCs are waiting for memory while buffers use over a quarter of the budget.
-    pub(super) fn is_backed_up(&self) -> bool {
-        !self.waiting.is_empty()
-            && self.ledger.totals.identified.of(Charge::Buffered) > self.bytes / 4
-    }
-
     /// Returns whether a port can take another connection. At the limit, it evicts unauthenticated
     /// connections to make room.
     pub(super) fn make_room_on_port(&mut self, port: Port, limit: usize) -> bool {

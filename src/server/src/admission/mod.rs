@@ -120,11 +120,6 @@ impl Admission {
         self.with_state(|state| state.budget.bytes)
     }
 
-    /// Whether RPCs are waiting for memory while buffers use over a quarter of the budget.
-    pub(crate) fn is_backed_up(&self) -> bool {
-        self.with_state(|state| state.budget.is_backed_up())
-    }
-
     /// Resizes the client budget to the memory left over by a store of this size.
     pub(crate) fn set_store_bytes(&self, store_bytes: usize) {
         self.with_state(|state| state.budget.bytes = self.limit.budget_bytes(store_bytes));

@@ -144,9 +144,15 @@ impl BlockReader {
                 return held.map(Some);
             }
 
+            // Asking the page cache for a missing block starts a disk read. After the first miss,
+            // that is left to `fetch`, which merges the reads and limits their number.
             let id = (position.file, number);
-            let is_missing = needed.missing.contains_key(&id);
-            let value = if is_missing { None } else { self.read_cached(file, number, position)? };
+            let value = if needed.has_missing() {
+                let block = self.cache.get(id, position.length as usize);
+                block.map(|block| extract(file, number, &block, position))
+            } else {
+                self.read_cached(file, number, position)?
+            };
 
             // Remember the result for the reader's next attempt.
             match &value {

@@ -2,7 +2,6 @@
 
 use super::trusted_state::TrustedState;
 use super::watch_loads::{LoadTask, Loader};
-use crate::admission::Admission;
 use crate::consensus::RaftStatus;
 use crate::context::Context;
 use crate::lifecycle::Lifecycle;
@@ -12,10 +11,10 @@ use detcd_env::{MonotonicTime, Pacer, RateLimiter, yield_now};
 use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_proto::{Error, Result};
 use detcd_state::auth::Identity;
+use detcd_state::mvcc::ResponseSize;
 use detcd_state::watch::{Batch, HubStats, Owner, StepBudget, StreamId, rejection};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use std::cell::Cell;
 use std::sync::Arc;
 use std::task::{self, Poll, ready};
 use std::time::Duration;
@@ -45,8 +44,8 @@ pub struct WatchSession {
     ended: bool,
     /// Reads the values of the next events that need the disk.
     load: Option<LoadTask>,
-    /// See `loading_bytes`.
-    loading_bytes: usize,
+    /// See `loading_size`.
+    loading_size: ResponseSize,
 }
 
 /// Opens watch streams and catches up lagging watchers.
@@ -57,7 +56,6 @@ pub struct WatchService {
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) watchers: Arc<Watchers>,
     pub(crate) loader: Arc<Loader>,
-    pub(crate) admission: Arc<Admission>,
     /// Rate-limits log lines about watchers canceled for lack of memory.
     pub(crate) cancellations: RateLimiter,
 }
@@ -85,7 +83,7 @@ impl WatchService {
             end_reason,
             ended: false,
             load: None,
-            loading_bytes: 0,
+            loading_size: ResponseSize::default(),
         })
     }
 
@@ -154,25 +152,15 @@ impl WatchService {
         }
     }
 
-    /// Yields after a catch-up step, and pauses longer if memory is short or a watcher is
-    /// `FAR_BEHIND`. The `pacer` is created on first use.
+    /// Yields after a catch-up step, and pauses longer if a watcher is `FAR_BEHIND`.
+    /// The `pacer` is created on first use.
     async fn pause_after_step(&self, pacer: &mut Option<Pacer>) {
         yield_now().await;
-        self.await_memory().await;
         if self.watchers.hub().farthest_behind() > FAR_BEHIND.get() as i64 {
             let pacer = pacer.get_or_insert_with(|| {
                 Pacer::with_bursts(self.context.clock.clone(), CATCH_UP_BURST)
             });
             pacer.pause().await;
-        }
-    }
-
-    /// Pauses catch-up while there is a backlog of events that cannot be sent for lack of memory.
-    /// The pause is bounded, because other clients may be causing the memory pressure.
-    async fn await_memory(&self) {
-        let until = self.context.clock.now() + CHECK_MAX;
-        while self.admission.is_backed_up() && self.context.clock.now() < until {
-            self.context.clock.sleep(CHECK_MIN).await;
         }
     }
 
@@ -283,8 +271,8 @@ impl WatchSession {
 
     /// The size of the events that were being read from disk at the last poll. `has_memory` has
     /// agreed to them, but other responses may be sent before them.
-    pub fn loading_bytes(&self) -> usize {
-        self.loading_bytes
+    pub fn loading_size(&self) -> ResponseSize {
+        self.loading_size
     }
 
     /// Polls for the next response. The stream ends after an error. See `Hub::poll_next` for
@@ -336,43 +324,39 @@ impl WatchSession {
         cx: &mut task::Context<'_>,
         has_memory: &mut dyn FnMut(Batch) -> bool,
     ) -> Option<(Option<WatchResponse>, bool)> {
-        let is_refused = Cell::new(false);
-        let has_memory = &mut |batch| {
-            is_refused.set(!has_memory(batch));
-            !is_refused.get()
-        };
-
+        let mut is_load_refused = false;
         loop {
-            let polled = self.load.as_mut().map(|load| load.poll_unpin(cx));
-            let finished = if let Some(Poll::Ready(finished)) = polled {
-                self.load = None;
-                Some(finished)
-            } else {
-                None
+            let finished = match self.load.as_mut().map(|load| load.poll_unpin(cx)) {
+                Some(Poll::Ready(finished)) => self.load.take().and(Some(finished)),
+                Some(Poll::Pending) | None => None,
             };
 
-            let stream = self.stream;
-            let mut hub = self.hub()?;
+            let mut hub = self.service.watchers.hub();
+            if hub.generation() != self.generation {
+                return None;
+            }
             if let Some((load, outcome)) = finished {
-                hub.finish_load(stream, load, outcome);
+                hub.finish_load(self.stream, load, outcome.is_ok());
+            }
+            if hub.loading_size(self.stream).is_none() {
+                self.load = None;
             }
 
             // A load starts before other responses are sent, because those may never run out.
-            let can_load = self.load.is_none();
-            if can_load && let Some(load) = hub.start_load(stream, has_memory) {
-                // The state is locked before the hub.
-                drop(hub);
-                self.load = Some(self.service.loader.start(load));
-                continue;
+            if !is_load_refused {
+                if let Some(load) = hub.start_load(self.stream, has_memory) {
+                    // The state is locked before the hub.
+                    drop(hub);
+                    self.load = Some(self.service.loader.start(load));
+                    continue;
+                }
+                is_load_refused = hub.can_start_load(self.stream);
             }
 
-            let response =
-                if is_refused.get() { None } else { hub.poll_next(stream, cx.waker(), has_memory) };
-            if response.is_some() || is_refused.get() || !can_load || !hub.can_start_load(stream) {
-                let (is_behind, loading_bytes) = (hub.is_behind(), hub.loading_bytes(stream));
-                drop(hub);
-                self.loading_bytes = loading_bytes;
-                return Some((response, is_behind));
+            let response = hub.poll_next(self.stream, cx.waker(), has_memory);
+            if response.is_some() || is_load_refused || !hub.can_start_load(self.stream) {
+                self.loading_size = hub.loading_size(self.stream).unwrap_or_default();
+                return Some((response, hub.is_behind()));
             }
         }
     }

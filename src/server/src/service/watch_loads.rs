@@ -14,7 +14,7 @@ use std::time::Duration;
 const INLINE_KEYS: Threshold = Threshold::new("watch-loads/inline-keys", 32, 1);
 /// The work per acquisition of the state lock, in keys.
 const STEP_KEYS: Threshold = Threshold::new("watch-loads/step-keys", 512, 1);
-/// After a failure, how long a load waits for a repair before the stream's other loads may run.
+/// After a failure, how long a load waits for a repair before its watcher tries again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A load that has ended, with its outcome.

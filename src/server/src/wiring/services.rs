@@ -105,7 +105,6 @@ impl Handles {
                 trusted: self.trusted_state(),
                 files: self.files.clone(),
             }),
-            admission: self.admission.clone(),
             cancellations: RateLimiter::default(),
         }
     }

@@ -144,10 +144,10 @@ impl ColdStore {
                 match load.resume(&self.store, &mut 500) {
                     Ok(false) => {}
                     Err(Error::Unreadable) => self.disk().fetch(),
-                    outcome => break outcome.map(drop),
+                    outcome => break outcome,
                 }
             };
-            hub.finish_load(stream, load, outcome);
+            hub.finish_load(stream, load, outcome.is_ok());
         }
     }
 
@@ -414,6 +414,19 @@ fn replay_that_waits_for_the_disk_does_not_keep_a_live_watcher_parked() {
         while hub.catch_up(&cold.store, StepBudget::default()) {}
     }
     assert_eq!((live_events, cold.disk().value_reads), (100, 0));
+}
+
+#[test]
+fn canceling_a_watcher_ends_its_load() {
+    let cold = ColdStore::new(1);
+    let (mut hub, stream) = cold.open(&[watch_all_from(2)]);
+    hub.catch_up(&cold.store, StepBudget::default());
+    assert_eq!(hub.next(stream), None);
+    let _load = hub.start_load(stream, &mut |_| true).unwrap();
+    assert!(hub.loading_size(stream).is_some());
+
+    hub.cancel(stream, 0);
+    assert_eq!(hub.loading_size(stream), None);
 }
 
 #[test]

@@ -233,23 +233,55 @@ fn lagging_watchers_catch_up_in_bounded_steps() {
     assert_eq!(hub.stats().slow_watchers, 0);
 }
 
+/// Their queues are private if they catch up one after another, or if they watch different keys.
 #[test]
-fn stalled_streams_do_not_each_queue_a_large_revision() {
-    let options = HubOptions { all_queues_bytes: 1 << 20, ..HubOptions::default() };
-    let mut hub = Hub::new(options, 1);
-    let mut store = ModelStore::default();
-    for number in 0..100 {
-        let stream = hub.open_stream();
-        hub.create(stream, &WatchCreateRequest { key: key(number), ..same_key(0) }, Duration::ZERO);
-        hub.next(stream);
-    }
+fn stalled_streams_lose_their_queues_but_no_events() {
+    for (start_revision, value_bytes) in [(2, 2 << 20), (0, 2 << 20), (0, 100_000)] {
+        let mut hub = Hub::new(HubOptions { all_queues_bytes: 1 << 20, ..Default::default() }, 1);
+        let mut store = ModelStore::default();
+        let mut streams = Vec::new();
+        for number in 0..100 {
+            let request = WatchCreateRequest { key: key(number), start_revision, ..same_key(0) };
+            let revision =
+                store.write(&[(key(number), Some(vec![0; value_bytes].into()))]).unwrap();
+            if start_revision == 0 {
+                streams.push(watch(&mut hub, 1, |_| request.clone()));
+            }
+            hub.publish(revision.main, &revision.changes);
+            if start_revision > 0 {
+                streams.push(watch(&mut hub, 1, |_| request.clone()));
+                while hub.catch_up(&store, StepBudget::default()) {}
+            }
+            assert!((hub.stats().pending - 1) * value_bytes <= 1 << 20);
+        }
 
-    let value = Bytes::from(vec![0; 1 << 20]);
-    for number in 0..100 {
-        let revision = store.write(&[(key(number), Some(value.clone()))]).unwrap();
-        hub.publish(revision.main, &revision.changes);
+        for stream in streams {
+            let queued = hub.next(stream);
+            while hub.catch_up(&store, StepBudget::default()) {}
+            assert_eq!(queued.or_else(|| hub.next(stream)).unwrap().events.len(), 1);
+        }
     }
-    assert_eq!(hub.stats().pending, 1);
+}
+
+#[test]
+fn streams_that_share_a_large_revision_keep_it() {
+    let mut hub = Hub::new(HubOptions { all_queues_bytes: 1 << 20, ..Default::default() }, 1);
+    (0..100).for_each(|_| _ = watch(&mut hub, 1, same_key));
+
+    let revision = ModelStore::default().write(&[(key(0), Some(vec![0; 2 << 20].into()))]).unwrap();
+    hub.publish(revision.main, &revision.changes);
+    assert_eq!(hub.stats().pending, 100);
+}
+
+#[test]
+fn watcher_without_memory_lets_the_others_pass() {
+    let mut hub = Hub::new(HubOptions::default(), 1);
+    let stream = watch(&mut hub, 2, same_key);
+    put(&mut hub, &mut ModelStore::default(), 0..1);
+
+    let passed = hub.poll_next(stream, Waker::noop(), &mut |batch| batch.watch_id == 1);
+    assert_eq!(passed.unwrap().watch_id, 1);
+    assert_eq!(hub.next(stream).unwrap().watch_id, 0);
 }
 
 /// Later events wait for the notification, so it must not wait for the cancellations.

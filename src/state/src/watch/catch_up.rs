@@ -51,6 +51,7 @@ impl Hub {
     /// watchers join a step if their next revision is near its start.
     pub fn catch_up<H: History + ?Sized>(&mut self, history: &H, budget: StepBudget) -> bool {
         let has_more = self.step(history, budget);
+        self.limit_memory();
         self.wake_readers();
         has_more
     }
@@ -140,7 +141,7 @@ impl Hub {
             for (slot, positions) in watchers {
                 let watcher = self.watcher(slot);
                 if watcher.needs_from_history(*main)
-                    && let Some(item) = matches.item(watcher, positions)
+                    && let Some(item) = matches.item(watcher, positions, &self.memory)
                 {
                     self.offer(slot, item);
                 }

@@ -5,6 +5,7 @@
 //! of references, and a slow client receives several revisions per response.
 
 use super::matches::Matches;
+use super::memory::QueueMemory;
 use super::options::HubOptions;
 use super::owner::{Owner, rejection};
 use super::ranges::{KeyRange, RangeIndex, Slot};
@@ -93,8 +94,11 @@ pub struct Hub {
     pub(super) newest_first: bool,
     watcher_count: usize,
     pub(super) stream_count: usize,
-    /// The bytes of queued events in all streams.
+    /// The sum of the streams' `queued_bytes`.
     pub(super) queued_bytes: usize,
+    pub(super) memory: QueueMemory,
+    /// Counts the polls of all streams.
+    pub(super) reads: u64,
     pub(super) events: u64,
     /// The watchers and changes visited.
     pub(super) work: WorkCounter,
@@ -122,6 +126,8 @@ impl Hub {
             watcher_count: 0,
             stream_count: 0,
             queued_bytes: 0,
+            memory: QueueMemory::default(),
+            reads: 0,
             events: 0,
             work: WorkCounter::default(),
         }
@@ -406,11 +412,13 @@ impl Hub {
             let watcher = self.watcher(slot);
             if watcher.state == WatcherState::Synced
                 && watcher.next <= revision
-                && let Some(item) = matches.item(watcher, positions)
+                && let Some(item) = matches.item(watcher, positions, &self.memory)
             {
                 self.offer(slot, item);
             }
         }
+        drop(matches);
+        self.limit_memory();
         self.wake_readers();
     }
 
@@ -509,6 +517,7 @@ impl Hub {
     pub(super) fn remove_watcher(&mut self, slot: Slot) {
         self.work.add(1);
         self.drop_pending(slot);
+        self.drop_load(slot);
         if !matches!(self.watcher(slot).state, WatcherState::Compacted { .. }) {
             // This state is in no list.
             self.set_state(slot, WatcherState::Compacted { compact_revision: 0 }, 0);

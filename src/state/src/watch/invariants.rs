@@ -36,12 +36,11 @@ impl Stream {
             assert_eq!(self.parked.contains(slot), watcher.state == WatcherState::Parked);
 
             let loading = self.loading.as_ref().map(|loading| &loading.watcher);
-            let turns = self.turns.iter().chain(&self.held).chain(&self.cold).chain(loading);
-            assert_eq!(
-                turns.filter(|turn| turn.serial == watcher.serial).count(),
-                usize::from(watcher.is_announced && watcher.has_output()),
-                "send queue count mismatch"
-            );
+            let waiting = self.held.iter().chain(&self.cold).chain(&self.refused).chain(loading);
+            let turns = self.turns.iter().chain(waiting);
+            let turns = turns.filter(|turn| turn.serial == watcher.serial).count();
+            assert_eq!(turns, usize::from(watcher.has_turn), "send queue count mismatch");
+            assert!(watcher.has_turn || !watcher.is_announced || !watcher.has_output());
         }
         assert_eq!((queued, uncounted), (self.queued, self.uncounted));
         assert_eq!(queued_bytes, self.queued_bytes);

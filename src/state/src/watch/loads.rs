@@ -1,15 +1,16 @@
 //! Reads the values that queued events lack, because they are on disk.
 //!
 //! Neither publishing nor catching up reads the disk. The reader of a stream does, just before it
-//! sends the events, so a slow disk delays only the watchers that need it. They keep their place
-//! in the queue meanwhile. A stream has one load at a time, which covers one response.
+//! sends the events, so a slow disk delays only the watchers that need it. They keep queuing
+//! events meanwhile. A stream has one load at a time, which covers one response.
 
 use super::hub::{Hub, StreamId};
+use super::ranges::Slot;
 use super::stream::{Loading, WatcherRef};
 use super::watcher::{Batch, WatcherState};
-use crate::mvcc::Store;
 use crate::mvcc::events::Events;
-use detcd_proto::{Error, Result};
+use crate::mvcc::{ResponseSize, Store};
+use detcd_proto::Result;
 
 /// The events of one response, whose values are read in bounded steps without the hub.
 #[derive(Debug)]
@@ -45,9 +46,13 @@ impl Hub {
                 return None;
             }
 
-            let events = self.watcher(next.slot).events(batch);
+            let watcher = self.find(next).expect("a watcher with a batch");
+            let events = watcher.events(batch);
+            watcher.loading_from = watcher.pending.front().map(|item| item.revision);
             self.work.add_sequential(batch.size.keys);
             self.stream(id.0).loading = Some(Loading { watcher: next, batch, events: None });
+            self.dequeue(next.slot, batch.items);
+            self.unpark(id);
             return Some(Load { watcher: next, events });
         }
         None
@@ -59,42 +64,41 @@ impl Hub {
         !stream.cold.is_empty() && stream.loading.is_none() && stream.fragments.is_empty()
     }
 
-    /// The size of the events that the stream is loading, or has loaded and not sent.
-    pub fn loading_bytes(&mut self, id: StreamId) -> usize {
-        self.stream(id.0).loading.as_ref().map_or(0, |loading| loading.batch.size.bytes)
+    /// The size of the events that the stream is loading, or has loaded and not sent. It is `None`
+    /// once their watcher is canceled, and the caller must then drop the load.
+    pub fn loading_size(&mut self, id: StreamId) -> Option<ResponseSize> {
+        self.stream(id.0).loading.as_ref().map(|loading| loading.batch.size)
     }
 
-    /// Ends a load, whose events are sent next if it has succeeded. After `Compacted`, the watcher
-    /// returns to the history, where it is usually canceled. After any other error, it tries again
-    /// once the other watchers have had their turn.
-    pub fn finish_load(&mut self, id: StreamId, load: Load, outcome: Result<()>) {
-        let stream = self.stream(id.0);
-        let Some(loading) = &mut stream.loading else { return };
-        if loading.watcher != load.watcher {
-            // The watcher was canceled meanwhile.
+    /// Ends a load, whose events are sent next if it has succeeded. Otherwise the watcher returns
+    /// to the history, to try again or to be canceled as compacted.
+    pub fn finish_load(&mut self, id: StreamId, load: Load, has_succeeded: bool) {
+        let loading = self.stream(id.0).loading.as_mut();
+        // The watcher may have been canceled meanwhile.
+        let Some(loading) = loading.filter(|it| it.watcher == load.watcher) else { return };
+        if has_succeeded {
+            loading.events = Some(load.events.finish());
+            loading.batch.queued_bytes = loading.batch.size.bytes;
             return;
         }
 
-        match outcome {
-            Ok(()) => {
-                loading.events = Some(load.events.finish());
-                loading.batch.queued_bytes = loading.batch.size.bytes;
-            }
-            Err(Error::Compacted) => self.rewind(id, load.watcher),
-            Err(_) => {
-                stream.loading = None;
-                stream.cold.push_back(load.watcher);
-            }
-        }
-    }
-
-    /// Makes a watcher read its pending events from the history again.
-    fn rewind(&mut self, id: StreamId, WatcherRef { slot, .. }: WatcherRef) {
-        let first = self.drop_pending(slot).expect("a load has pending items");
+        let slot = load.watcher.slot;
+        let first = self.drop_load(slot).expect("the watcher is loading");
+        self.drop_pending(slot);
         if !matches!(self.watcher(slot).state, WatcherState::Compacted { .. }) {
             self.set_state(slot, WatcherState::Behind, first);
         }
         self.end_turn(slot);
         self.unpark(id);
+    }
+
+    /// Forgets a watcher's load without sending it. Returns the revision of its first event.
+    pub(super) fn drop_load(&mut self, slot: Slot) -> Option<i64> {
+        let watcher = self.watchers[slot as usize].as_mut().expect("the watcher exists");
+        let first = watcher.loading_from.take()?;
+        let stream = self.streams[watcher.stream as usize].as_mut().expect("the stream is open");
+        stream.loading = None;
+        stream.drop_events_from(first);
+        Some(first)
     }
 }

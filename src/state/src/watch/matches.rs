@@ -8,6 +8,7 @@
 //! A watcher's bounds keep the whole revision in memory, however, and its queue is charged for
 //! that. If it needs only a small part, it therefore gets a copy of that part instead.
 
+use super::memory::{QueueMemory, QueuedChanges};
 use super::ranges::{End, RangeIndex, Slot, Slots};
 use super::watcher::{Hits, Item, Watcher, encoded_bytes};
 use crate::mvcc::{Change, ColdValue};
@@ -66,8 +67,10 @@ pub(super) struct Matches<'a> {
     totals_before: BTreeMap<u32, [Totals; 2]>,
     /// The memory that `changes` and `order` keep alive.
     revision_bytes: usize,
+    /// The whole revision, once an item refers to it.
+    whole: Option<Arc<QueuedChanges>>,
     /// The parts that have been copied, which watchers with the same need share.
-    copies: BTreeMap<Need, Arc<Vec<Change>>>,
+    copies: BTreeMap<Need, Arc<QueuedChanges>>,
     /// The number of changes that further copies may visit.
     copy_budget: usize,
 }
@@ -138,6 +141,7 @@ impl<'a> Matches<'a> {
             order,
             totals_before,
             revision_bytes,
+            whole: None,
             copies,
             copy_budget,
         };
@@ -146,7 +150,12 @@ impl<'a> Matches<'a> {
 
     /// Builds the item for a watcher that `find` has returned. Returns `None` if the watcher's
     /// filters exclude all of the changes.
-    pub(super) fn item(&mut self, watcher: &Watcher, positions: Range<u32>) -> Option<Item> {
+    pub(super) fn item(
+        &mut self,
+        watcher: &Watcher,
+        positions: Range<u32>,
+        memory: &QueueMemory,
+    ) -> Option<Item> {
         let mut event_count = 0;
         let mut sizes = Sizes::default();
         for is_delete in
@@ -167,21 +176,22 @@ impl<'a> Matches<'a> {
         let hits = Hits { order: self.order.clone(), positions };
         let own_bytes = event_count * size_of::<Change>() + sizes.resident_bytes;
         let is_small_part = self.revision_bytes > 2 * own_bytes + COPY_SAVING_BYTES_MIN.get();
-        let copy = if is_small_part { self.copy(watcher, &hits) } else { None };
-        let (changes, hits, changes_bytes) = match copy {
-            Some(copy) => (copy, Hits { order: None, positions: 0..event_count as u32 }, own_bytes),
-            None => (Arc::clone(self.changes), hits, self.revision_bytes),
+        let copy = if is_small_part { self.copy(watcher, &hits, own_bytes, memory) } else { None };
+        let (queued, hits) = match copy {
+            Some(copy) => (copy, Hits { order: None, positions: 0..event_count as u32 }),
+            None => {
+                let track = || memory.track(Arc::clone(self.changes), self.revision_bytes);
+                (Arc::clone(self.whole.get_or_insert_with(track)), hits)
+            }
         };
 
-        let held_bytes = size_of::<Item>() + changes_bytes;
         Some(Item {
             revision: self.revision,
-            changes,
+            charged_bytes: size_of::<Item>() + queued.bytes,
+            queued,
             hits,
             event_count,
             size_bytes: sizes.resident_bytes + sizes.cold_bytes,
-            held_bytes,
-            charged_bytes: held_bytes,
             has_cold_values: sizes.cold_bytes > 0,
             waits_for_disk: false,
         })
@@ -189,7 +199,13 @@ impl<'a> Matches<'a> {
 
     /// Copies what a watcher needs of its hits, unless too much has been copied already. Keys and
     /// values are shared.
-    fn copy(&mut self, watcher: &Watcher, hits: &Hits) -> Option<Arc<Vec<Change>>> {
+    fn copy(
+        &mut self,
+        watcher: &Watcher,
+        hits: &Hits,
+        bytes: usize,
+        memory: &QueueMemory,
+    ) -> Option<Arc<QueuedChanges>> {
         let wants = [watcher.passes_filter(false), watcher.passes_filter(true), watcher.prev_kv];
         let need = (hits.positions.start, hits.positions.end, wants);
         if let Some(copy) = self.copies.get(&need) {
@@ -202,7 +218,7 @@ impl<'a> Matches<'a> {
             if watcher.prev_kv { change } else { Change { prev: None, cold_prev: None, ..change } }
         }));
         copy.shrink_to_fit();
-        Some(Arc::clone(self.copies.entry(need).or_insert(Arc::new(copy))))
+        Some(Arc::clone(self.copies.entry(need).or_insert(memory.track(Arc::new(copy), bytes))))
     }
 }
 

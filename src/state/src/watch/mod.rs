@@ -36,8 +36,8 @@
 //!
 //! Start reading at `hub.rs`. `catch_up.rs` reads the changes that `interest.rs` selects from the
 //! history. `ranges.rs` finds the watchers for a key, and `matches.rs` those for a revision.
-//! `queues.rs` limits what is queued, `loads.rs` reads the values that are on disk, and
-//! `responses.rs` decides what is sent next.
+//! `queues.rs` and `memory.rs` limit what is queued, `loads.rs` reads the values that are on disk,
+//! and `responses.rs` decides what is sent next.
 
 pub(crate) mod catch_up;
 pub(crate) mod history;
@@ -46,6 +46,7 @@ mod interest;
 mod invariants;
 mod loads;
 mod matches;
+mod memory;
 mod options;
 pub(crate) mod owner;
 mod progress;

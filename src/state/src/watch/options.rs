@@ -18,7 +18,7 @@ pub struct HubOptions {
     pub queue_items_per_watcher: usize,
     /// The maximum memory that the events queued in one stream keep alive.
     pub queue_bytes: usize,
-    /// Once all streams together have queued this many bytes, each is limited to an equal share.
+    /// The maximum memory of all queued events. Near it, each stream is limited to an equal share.
     pub all_queues_bytes: usize,
     /// No more requests are read from a stream while this many replies are queued.
     pub queue_replies: usize,

@@ -71,7 +71,7 @@ impl World {
             queue_items: 4,
             queue_items_per_watcher: 0,
             queue_bytes: 3000,
-            all_queues_bytes: 4500,
+            all_queues_bytes: 2500,
             response_bytes: 200,
             fragment_bytes: 80,
             progress_interval: Duration::from_secs(10),

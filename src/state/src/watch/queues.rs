@@ -5,6 +5,10 @@ use super::options::HubOptions;
 use super::ranges::Slot;
 use super::stream::WatcherRef;
 use super::watcher::{Item, WatcherState};
+use detcd_env::Threshold;
+
+/// While events wait for the disk, a stream may hold this many times its usual limit.
+const DISK_WAIT_FACTOR: Threshold = Threshold::new("watch/disk-wait-factor", 8, 1);
 
 impl Hub {
     /// Queues an item for a watcher, or parks the watcher if its stream is full.
@@ -12,7 +16,10 @@ impl Hub {
         let watcher = self.watcher(slot);
         if watcher.state == WatcherState::Synced {
             let is_waiting = watcher.pending.back().is_some_and(|last| last.waits_for_disk);
-            item.waits_for_disk = item.has_cold_values || is_waiting;
+            if item.has_cold_values || is_waiting || watcher.loading_from.is_some() {
+                item.waits_for_disk = true;
+                item.charged_bytes = 0;
+            }
         } else {
             // The history keeps these events, so there is no use in queuing more than can be sent.
             item.charged_bytes = item.charged_bytes.max(item.size_bytes);
@@ -26,6 +33,7 @@ impl Hub {
         stream.queued += 1;
         stream.uncounted += usize::from(item.waits_for_disk);
         stream.queued_bytes += item.charged_bytes;
+        stream.held_bytes += item.queued.bytes;
         self.queued_bytes += item.charged_bytes;
         watcher.pending_bytes += item.charged_bytes;
         watcher.pending.push_back(item);
@@ -35,25 +43,18 @@ impl Hub {
     fn has_space_for(&self, slot: Slot, item: &Item) -> bool {
         let watcher = self.watcher(slot);
         let stream = self.streams[watcher.stream as usize].as_ref().expect("the stream is open");
-        let HubOptions { queue_items, queue_items_per_watcher, all_queues_bytes, .. } =
-            self.options;
+        let bytes_max = self.queue_bytes();
+        if item.waits_for_disk {
+            return stream.held_bytes < bytes_max.saturating_mul(DISK_WAIT_FACTOR.get());
+        }
 
+        // The last item may exceed the byte limit, or a large revision could never be sent.
+        let HubOptions { queue_items, queue_items_per_watcher, .. } = self.options;
         let items = stream.queued - stream.uncounted;
         let items_max = queue_items + queue_items_per_watcher * stream.ids.len();
-        if !item.waits_for_disk && stream.is_full_for(watcher.pending.len(), items, items_max) {
-            return false;
-        }
-
-        // The last item may exceed the limit, or a large revision could never be sent. But many
-        // stalled clients must not each keep one in memory.
-        let bytes_max = self.queue_bytes();
-        let may_be_stalled = watcher.state == WatcherState::Synced && !stream.is_reader_waiting;
-        if may_be_stalled && item.charged_bytes > bytes_max && self.queued_bytes >= all_queues_bytes
-        {
-            return false;
-        }
         let bytes = stream.queued_bytes + stream.sending_bytes;
-        !stream.is_full_for(watcher.pending_bytes, bytes, bytes_max)
+        !stream.is_full_for(watcher.pending.len(), items, items_max)
+            && !stream.is_full_for(watcher.pending_bytes, bytes, bytes_max)
     }
 
     /// The current per-stream queue limit, in bytes.
@@ -90,6 +91,7 @@ impl Hub {
             stream.queued -= 1;
             stream.uncounted -= usize::from(item.waits_for_disk);
             stream.queued_bytes -= item.charged_bytes;
+            stream.held_bytes -= item.queued.bytes;
             self.queued_bytes -= item.charged_bytes;
             watcher.pending_bytes -= item.charged_bytes;
         }
@@ -106,11 +108,7 @@ impl Hub {
         let first = watcher.pending.front()?.revision;
         let count = watcher.pending.len();
 
-        let stream = self.stream(watcher.stream);
-        stream.loading.take_if(|loading| loading.watcher.slot == slot);
-        for request in &mut stream.progress_requests {
-            request.has_dropped_events |= first <= request.revision;
-        }
+        self.stream(watcher.stream).drop_events_from(first);
         self.dequeue(slot, count);
         Some(first)
     }

@@ -2,24 +2,27 @@
 
 use super::hub::{Hub, StreamId};
 use super::ranges::Slot;
-use super::stream::{Control, WatcherRef};
+use super::stream::{Control, Loading, WatcherRef};
 use super::watcher::{Batch, WatcherState};
 use detcd_proto::etcdserverpb::WatchResponse;
 use detcd_proto::mvccpb::Event;
 use std::task::Waker;
 
-/// The next events must wait until memory is reserved for them.
-struct NoMemory;
-
-/// The outcome of looking for a response in one of a stream's queues.
-type Next = Result<Option<WatchResponse>, NoMemory>;
+/// What became of a watcher's turn.
+enum Turn {
+    Sent(WatchResponse),
+    /// The watcher has nothing to send now, and is queued wherever it has to wait.
+    Passed,
+    /// There is no memory for its response.
+    Refused,
+}
 
 impl Hub {
     /// Returns a stream's next response, or registers `waker` if none is ready. Events may then
     /// still be waiting for `start_load`.
     ///
-    /// Events are dequeued only if `has_memory` returns true. Otherwise the result is `None`, and
-    /// the caller must poll again once memory is available.
+    /// Events are dequeued only if `has_memory` returns true. Otherwise other responses may pass
+    /// them, and the caller must poll again once memory is available.
     pub fn poll_next(
         &mut self,
         id: StreamId,
@@ -50,8 +53,9 @@ impl Hub {
         id: StreamId,
         has_memory: &mut dyn FnMut(Batch) -> bool,
     ) -> Option<WatchResponse> {
-        let stream = self.stream(id.0);
-        stream.is_reader_waiting = false;
+        self.reads += 1;
+        let stream = self.streams[id.0 as usize].as_mut().expect("the stream is open");
+        stream.last_read = self.reads;
         if let Some(fragment) = stream.fragments.pop_front() {
             return Some(fragment);
         }
@@ -61,16 +65,19 @@ impl Hub {
             self.unpark(id);
         }
 
-        let response = self.next_response(id, has_memory).ok()?;
+        let response = self.next_response(id, has_memory);
         if response.is_none() {
-            self.stream(id.0).is_reader_waiting = true;
             self.unpark_drained(id);
         }
         response
     }
 
     /// Works through the stream's queues until an entry yields a response.
-    fn next_response(&mut self, id: StreamId, has_memory: &mut dyn FnMut(Batch) -> bool) -> Next {
+    fn next_response(
+        &mut self,
+        id: StreamId,
+        has_memory: &mut dyn FnMut(Batch) -> bool,
+    ) -> Option<WatchResponse> {
         let revision = self.revision;
         let streak_max = self.options.queue_replies;
         loop {
@@ -83,17 +90,17 @@ impl Hub {
             {
                 stream.control_streak += 1;
                 match self.control_response(id, control) {
-                    Some(response) => return Ok(Some(response)),
+                    Some(response) => return Some(response),
                     None => continue,
                 }
             }
 
             stream.control_streak = 0;
-            if let Some(response) = self.next_events(id, has_memory)? {
-                return Ok(Some(response));
+            if let Some(response) = self.next_events(id, has_memory) {
+                return Some(response);
             }
             if !self.stream(id.0).has_sendable_control() {
-                return Ok(None);
+                return None;
             }
         }
     }
@@ -114,44 +121,79 @@ impl Hub {
     }
 
     /// The events of the finished load, or else those of the next watcher that can send any.
-    fn next_events(&mut self, id: StreamId, has_memory: &mut dyn FnMut(Batch) -> bool) -> Next {
-        if let Some(loading) = &mut self.stream(id.0).loading
-            && loading.events.is_some()
+    fn next_events(
+        &mut self,
+        id: StreamId,
+        has_memory: &mut dyn FnMut(Batch) -> bool,
+    ) -> Option<WatchResponse> {
+        let is_ready =
+            |loading: &mut Loading| loading.events.is_some() && has_memory(loading.batch);
+        if let Some(Loading { watcher, batch, events: Some(events) }) =
+            self.stream(id.0).loading.take_if(is_ready)
         {
-            if !has_memory(loading.batch) {
-                return Err(NoMemory);
+            return Some(self.send_events(id, watcher.slot, batch, events));
+        }
+
+        // The caller reserves memory for one response at a time, so only the first refused watcher
+        // tries again.
+        while let Some(next) = self.stream(id.0).refused.pop_front() {
+            match self.take_turn(id, next, has_memory) {
+                Turn::Sent(response) => return Some(response),
+                Turn::Passed => {}
+                Turn::Refused => {
+                    self.stream(id.0).refused.push_front(next);
+                    break;
+                }
             }
-            let events = loading.events.take().expect("the load has finished");
-            let (slot, batch) = (loading.watcher.slot, loading.batch);
-            self.stream(id.0).loading = None;
-            return Ok(Some(self.send_events(id, slot, batch, events)));
         }
 
         while let Some(next) = self.stream(id.0).turns.pop_front() {
-            if self.find(next).is_some_and(|watcher| watcher.pending.is_empty()) {
-                return Ok(Some(self.cancel_compacted(id, next.slot)));
-            }
-
-            let Some(batch) = self.next_batch(id, next) else { continue };
-            if batch.has_cold_values {
-                self.stream(id.0).cold.push_back(next);
-            } else if has_memory(batch) {
-                let events = self.watcher(next.slot).events(batch).finish();
-                return Ok(Some(self.send_events(id, next.slot, batch, events)));
-            } else {
-                self.stream(id.0).turns.push_front(next);
-                return Err(NoMemory);
+            match self.take_turn(id, next, has_memory) {
+                Turn::Sent(response) => return Some(response),
+                Turn::Passed => {}
+                Turn::Refused => self.stream(id.0).refused.push_back(next),
             }
         }
-        Ok(None)
+        None
+    }
+
+    fn take_turn(
+        &mut self,
+        id: StreamId,
+        next: WatcherRef,
+        has_memory: &mut dyn FnMut(Batch) -> bool,
+    ) -> Turn {
+        if self.find(next).is_some_and(|watcher| watcher.pending.is_empty() && watcher.has_output())
+        {
+            return Turn::Sent(self.cancel_compacted(id, next.slot));
+        }
+
+        let Some(batch) = self.next_batch(id, next) else { return Turn::Passed };
+        if batch.has_cold_values {
+            self.stream(id.0).cold.push_back(next);
+            return Turn::Passed;
+        }
+        if !has_memory(batch) {
+            return Turn::Refused;
+        }
+
+        let events = self.watcher(next.slot).events(batch).finish();
+        self.dequeue(next.slot, batch.items);
+        Turn::Sent(self.send_events(id, next.slot, batch, events))
     }
 
     /// Selects as many complete revisions as fit in one response, or returns `None` if the watcher
-    /// has been canceled or must wait for a progress notification.
+    /// has been canceled, has lost its queue, or must wait for a progress notification.
     pub(super) fn next_batch(&mut self, id: StreamId, next: WatcherRef) -> Option<Batch> {
         let revision_max = self.stream(id.0).sendable_revision();
         let bytes_max = self.options.response_bytes;
-        let batch = self.find(next)?.next_batch(bytes_max, revision_max);
+        let watcher = self.find(next)?;
+        if watcher.pending.is_empty() {
+            self.end_turn(next.slot);
+            return None;
+        }
+
+        let batch = watcher.next_batch(bytes_max, revision_max);
         if batch.items == 0 {
             self.stream(id.0).held.push(next);
             return None;
@@ -159,7 +201,7 @@ impl Hub {
         Some(batch)
     }
 
-    /// Removes a batch from the watcher's pending items, and builds the response for its events.
+    /// Builds the response for a batch that has left the queue.
     fn send_events(
         &mut self,
         id: StreamId,
@@ -167,15 +209,16 @@ impl Hub {
         batch: Batch,
         events: Vec<Event>,
     ) -> WatchResponse {
-        self.dequeue(slot, batch.items);
+        let watcher = self.watchers[slot as usize].as_mut().expect("a watcher with a batch");
+        watcher.quiet = false;
+        watcher.loading_from = None;
+        let is_too_large = watcher.fragment && batch.size.bytes > self.options.fragment_bytes;
+
         self.stream(id.0).sending_bytes = batch.size.bytes;
         self.events += events.len() as u64;
         self.end_turn(slot);
         self.unpark(id);
 
-        let watcher = self.watchers[slot as usize].as_mut().expect("a watcher with a batch");
-        watcher.quiet = false;
-        let is_too_large = watcher.fragment && batch.size.bytes > self.options.fragment_bytes;
         let response = WatchResponse { events, ..self.response(batch.watch_id, batch.revision) };
         if is_too_large && response.events.len() > 1 {
             return self.split_into_fragments(id, response);

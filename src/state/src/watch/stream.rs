@@ -41,7 +41,8 @@ pub(crate) struct ProgressRequest {
     pub(crate) has_dropped_events: bool,
 }
 
-/// The batch whose values are being read from disk. Its items stay pending until it is sent.
+/// The batch whose values are being read from disk. Its items have left the queue, and the reader
+/// is charged for it.
 pub(crate) struct Loading {
     pub(crate) watcher: WatcherRef,
     pub(crate) batch: Batch,
@@ -52,11 +53,11 @@ pub(crate) struct Loading {
 /// One watch stream.
 ///
 /// Control responses are sent in order, and ahead of events. Watchers with events take turns, and
-/// one that waits for the disk lets the others pass.
+/// one that waits for the disk or for memory lets the others pass.
 ///
 /// Invariants:
-/// - `queued`, `uncounted` and `queued_bytes` are sums over the pending items of all its watchers;
-/// - a watcher is in at most one of `turns`, `held`, `cold` and `loading`;
+/// - `queued`, `uncounted`, `queued_bytes` and `held_bytes` are sums over its watchers' items;
+/// - a watcher is in at most one of `turns`, `held`, `cold`, `refused` and `loading`;
 /// - events up to the revision of a progress notification are sent before it;
 /// - later events are sent after it. etcd's Go client resumes every watcher from a notification,
 ///   and would otherwise repeat those events.
@@ -82,11 +83,15 @@ pub(crate) struct Stream {
     /// Watchers whose next events have values on disk.
     pub(crate) cold: VecDeque<WatcherRef>,
     pub(crate) loading: Option<Loading>,
+    /// Watchers for whose next response there was no memory.
+    pub(crate) refused: VecDeque<WatcherRef>,
 
     pub(crate) queued: usize,
     /// The queued items that do not count toward the item limit; see `Item::waits_for_disk`.
     pub(crate) uncounted: usize,
     pub(crate) queued_bytes: usize,
+    /// The memory that the items keep alive, counting a shared revision for each of them.
+    pub(crate) held_bytes: usize,
     /// The size of the most recently dequeued events. They count as queued until the reader polls
     /// again, so that a stream does not buffer one large revision while sending another.
     pub(crate) sending_bytes: usize,
@@ -108,8 +113,8 @@ pub(crate) struct Stream {
 
     /// Wakes the reader when a response is ready. Registered when the reader polls an empty stream.
     pub(crate) waker: Option<Waker>,
-    /// Whether the reader found nothing at its last poll. If not, the client may have stalled.
-    pub(crate) is_reader_waiting: bool,
+    /// The value of `Hub::reads` at the reader's last poll.
+    pub(crate) last_read: u64,
 }
 
 impl Stream {
@@ -126,9 +131,11 @@ impl Stream {
             held: Vec::new(),
             cold: VecDeque::new(),
             loading: None,
+            refused: VecDeque::new(),
             queued: 0,
             uncounted: 0,
             queued_bytes: 0,
+            held_bytes: 0,
             sending_bytes: 0,
             parked: BTreeSet::new(),
             progress_requests: VecDeque::new(),
@@ -138,7 +145,7 @@ impl Stream {
             progress_at: None,
             progress_interval,
             waker: None,
-            is_reader_waiting: true,
+            last_read: 0,
         }
     }
 
@@ -182,7 +189,8 @@ impl Stream {
         match self.control.front() {
             // Watchers that have only later events move to `held` when their turn comes.
             Some(Control::Progress) => {
-                self.turns.is_empty() && self.cold.is_empty() && self.loading.is_none()
+                let queues = [&self.turns, &self.cold, &self.refused];
+                queues.iter().all(|queue| queue.is_empty()) && self.loading.is_none()
             }
             next => next.is_some(),
         }
@@ -217,6 +225,13 @@ impl Stream {
     pub(crate) fn unblock_progress(&mut self) -> Option<Waker> {
         self.progress_blockers -= 1;
         if self.wants_progress && self.progress_blockers == 0 { self.waker.take() } else { None }
+    }
+
+    /// Records that a watcher will not send its events from `revision` on in their turn.
+    pub(crate) fn drop_events_from(&mut self, revision: i64) {
+        for request in &mut self.progress_requests {
+            request.has_dropped_events |= revision <= request.revision;
+        }
     }
 
     /// The newest revision that may be reported before the next stream-wide notification.

@@ -1,5 +1,6 @@
 //! `Watcher`: one watcher's position and pending events.
 
+use super::memory::QueuedChanges;
 use super::owner::Owner;
 use super::ranges::KeyRange;
 use crate::mvcc::events::Events;
@@ -57,20 +58,18 @@ impl Hits {
 #[derive(Clone, Debug)]
 pub(crate) struct Item {
     pub(crate) revision: i64,
-    pub(crate) changes: Arc<Vec<Change>>,
+    pub(crate) queued: Arc<QueuedChanges>,
     pub(crate) hits: Hits,
     /// The number of hits that pass the watcher's filters.
     pub(crate) event_count: usize,
     /// The size of the events in a response.
     pub(crate) size_bytes: usize,
-    /// The memory that the item keeps alive, including the changes that are not hits.
-    pub(crate) held_bytes: usize,
-    /// What the item counts toward the queue limits, which is at least `held_bytes`.
+    /// What the item counts toward its stream's byte limit.
     pub(crate) charged_bytes: usize,
     /// Whether a value of the events is on disk.
     pub(crate) has_cold_values: bool,
-    /// Whether the item was published while it or an earlier item needed the disk. Only memory
-    /// limits such items, because the client is not the reason why they wait.
+    /// Whether the item was published while it or an earlier item needed the disk. Such items
+    /// have a higher limit of their own, because the client is not the reason why they wait.
     pub(crate) waits_for_disk: bool,
 }
 
@@ -96,8 +95,8 @@ pub struct Batch {
 /// Invariants:
 /// - the revisions in `pending` increase, and are below `next` unless the watcher is synced;
 /// - the watcher gets no more events from history for a revision below `next`;
-/// - `has_turn` says whether the watcher is in its stream's `turns`, `held`, `cold` or `loading`.
-///   That is so whenever it `is_announced` and `has_output`.
+/// - `has_turn` says whether the watcher is in its stream's `turns`, `held`, `cold`, `refused` or
+///   `loading`. That is so at least whenever it `is_announced` and `has_output`.
 pub(crate) struct Watcher {
     /// Distinguishes this watcher from earlier ones in the same slot.
     pub(crate) serial: u64,
@@ -118,6 +117,8 @@ pub(crate) struct Watcher {
     pub(crate) pending: VecDeque<Item>,
     /// The total `charged_bytes` of `pending`.
     pub(crate) pending_bytes: usize,
+    /// The first revision of the events that have left `pending`, and are being loaded.
+    pub(crate) loading_from: Option<i64>,
     /// Whether the `created` response has been sent.
     pub(crate) is_announced: bool,
     pub(crate) has_turn: bool,
@@ -151,6 +152,7 @@ impl Watcher {
             state: WatcherState::Synced,
             pending: VecDeque::new(),
             pending_bytes: 0,
+            loading_from: None,
             is_announced: false,
             has_turn: false,
             quiet: true,
@@ -175,8 +177,8 @@ impl Watcher {
 
     /// The revision up to which all events of this watcher were sent. `revision` is the hub's.
     pub(crate) fn position(&self, revision: i64) -> i64 {
-        match self.pending.front() {
-            Some(item) => item.revision - 1,
+        match self.loading_from.or(self.pending.front().map(|item| item.revision)) {
+            Some(unsent) => unsent - 1,
             None if self.state == WatcherState::Synced => revision,
             None => self.next - 1,
         }
@@ -195,7 +197,7 @@ impl Watcher {
             batch.items += 1;
             batch.revision = item.revision;
             batch.size += ResponseSize { keys: item.event_count, bytes: item.size_bytes };
-            batch.queued_bytes += item.held_bytes / Arc::strong_count(&item.changes);
+            batch.queued_bytes += item.queued.bytes / Arc::strong_count(&item.queued);
             batch.has_cold_values |= item.has_cold_values;
         }
         batch
@@ -205,7 +207,7 @@ impl Watcher {
     pub(crate) fn events(&self, batch: Batch) -> Events {
         let mut events = Events::with_capacity(batch.size.keys);
         for item in self.pending.iter().take(batch.items) {
-            for change in self.wanted(&item.changes, &item.hits) {
+            for change in self.wanted(&item.queued.changes, &item.hits) {
                 events.push(change, self.prev_kv);
             }
         }
