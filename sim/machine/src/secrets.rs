@@ -37,9 +37,16 @@ impl Secrets for SimSecrets {
     }
 }
 
-/// Whether a simulated member could have hashed `password` to `hash`.
+/// Whether a simulated member could have hashed `password` to `hash`, or a real one has, as for the
+/// users in a backup.
 pub fn is_hash_of(hash: &str, password: &str) -> bool {
-    hash.get(..PREFIX_CHARS).is_some_and(|prefix| append_digest(prefix, password) == hash)
+    let Some(prefix) = hash.get(..PREFIX_CHARS) else { return false };
+
+    // A real salt ends in one of four letters, so few simulated hashes incur the cost of bcrypt.
+    // The dummy hash for unknown users consists of dots.
+    let may_be_real = prefix.ends_with(['.', 'O', 'e', 'u']) && !prefix.ends_with("......");
+    append_digest(prefix, password) == hash
+        || (may_be_real && SeededSecrets::new(0).verify_password(password, hash) == Some(true))
 }
 
 fn append_digest(prefix: &str, password: &str) -> String {
@@ -57,6 +64,14 @@ fn encode(number: u64, length: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn real_hash_from_a_backup_is_verified() {
+        let hash = SeededSecrets::new(1).hash_password("secret", 4, [7; 16]);
+
+        assert_eq!(SimSecrets::new(1).verify_password("secret", &hash), Some(true));
+        assert_eq!(SimSecrets::new(1).verify_password("Secret", &hash), Some(false));
+    }
 
     #[test]
     fn replacement_agrees_with_bcrypt() {
