@@ -99,6 +99,24 @@ fn json_requests_and_open_watches_enter_the_history() {
 }
 
 #[test]
+fn unusual_requests_raise_no_false_alarm() {
+    let hashed = r#"{"name":"a","hashedPassword":"JDJhJDA0JGFiYw=="}"#;
+    let requests = [
+        post("/v3/watch", r#"{"create_request":{"key":"YQ==","watch_id":-1}}"#),
+        post("/v3/auth/user/add", hashed),
+        post("/v3/auth/user/changepw", hashed),
+        post("/v3/maintenance/hashkv", r#"{"revision":-1}"#),
+        post("/v3/kv/put", PUT),
+    ];
+
+    let mut at_secs = 3..;
+    let requests = requests.map(|request| (at_secs.next().unwrap(), MEMBER, request));
+    for response in responses(IDLE, requests) {
+        assert!(response.contains("200 OK"), "{response}");
+    }
+}
+
+#[test]
 fn paused_member_does_not_answer_pings() {
     let settings = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     let ping = [&settings[..], b"\0\0\x08\x06\0\0\0\0\0pingpong"].concat();

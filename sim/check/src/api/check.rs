@@ -15,6 +15,7 @@ use crate::model::callers::identify;
 use crate::model::validation;
 use crate::model::validation::as_op;
 use crate::model::{Expected, Identity, LoggedWrite, Model, State, flatten, is_local, needs_space};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmType, TxnResponse, request_op, response_op};
@@ -245,6 +246,13 @@ fn encoded_write(request: &Request) -> Option<Bytes> {
         Request::Txn(txn) => Some(txn.encode_to_vec().into()),
         _ => None,
     }
+}
+
+/// The hash that a member logs if a client sends one instead of a password, or `None` if the member
+/// must reject it.
+fn decoded_hash(base64: &str) -> Option<String> {
+    let decoded = BASE64_STANDARD.decode(base64.replace(['\r', '\n'], "")).ok()?;
+    Some(String::from_utf8(decoded).ok().filter(|hash| hash.is_ascii()).unwrap_or_default())
 }
 
 /// Whether a call or a stream has sent this token to this member.
@@ -543,15 +551,23 @@ impl<'h> Checker<'h> {
             }
             (Request::UserAdd(sent), Request::UserAdd(logged)) => {
                 let has_no_password = sent.options.is_some_and(|options| options.no_password);
+                let has_password = if sent.password.is_empty() && !sent.hashed_password.is_empty() {
+                    decoded_hash(&sent.hashed_password).as_ref() == Some(&logged.hashed_password)
+                } else {
+                    is_hash_of(&logged.hashed_password, &sent.password)
+                };
                 sent.name == logged.name
                     && sent.options == logged.options
                     && logged.password.is_empty()
-                    && (has_no_password || is_hash_of(&logged.hashed_password, &sent.password))
+                    && (has_no_password || has_password)
             }
             (Request::UserChangePassword(sent), Request::UserChangePassword(logged)) => {
-                sent.name == logged.name
-                    && logged.password.is_empty()
-                    && is_hash_of(&logged.hashed_password, &sent.password)
+                let has_password = if sent.password.is_empty() {
+                    decoded_hash(&sent.hashed_password).as_ref() == Some(&logged.hashed_password)
+                } else {
+                    is_hash_of(&logged.hashed_password, &sent.password)
+                };
+                sent.name == logged.name && logged.password.is_empty() && has_password
             }
             (sent, _) => sent == logged,
         }
@@ -636,13 +652,19 @@ impl<'h> Checker<'h> {
     }
 
     /// Whether a member may give this error outside of the state machine: because of the request's
-    /// size, a lack of space, or a compaction during a long read.
+    /// size or hash, a lack of space, or a compaction during a long read.
     fn member_explains(&self, call: &Call, error: &Error) -> bool {
         let request = &call.request;
         match (error, request) {
             (Error::RequestTooLarge, _) => {
                 encoded_bytes(request) + ENTRY_OVERHEAD_BYTES
                     > self.history.limits_of(&call.context).request_bytes
+            }
+            (Error::NoPasswordUser, Request::UserAdd(add)) => {
+                decoded_hash(&add.hashed_password).is_none()
+            }
+            (Error::NoPasswordUser, Request::UserChangePassword(change)) => {
+                decoded_hash(&change.hashed_password).is_none()
             }
             // Defragment ignores the quota, but writes a checkpoint on the member that serves it.
             (Error::NoSpace, Request::Defragment(_)) => {

@@ -140,6 +140,11 @@ impl RecordedRpc {
             return Err(Undecodable);
         }
 
+        // A watcher that has chosen the ID -1 cannot be told apart from its stream.
+        if response.created && !response.canceled && response.watch_id == -1 {
+            return Err(Undecodable);
+        }
+
         self.fragments.append(&mut response.events);
         if !response.fragment {
             response.events = std::mem::take(&mut self.fragments);
