@@ -59,7 +59,7 @@ pub fn create_private(path: &Path) -> io::Result<File> {
     if path.is_file() {
         fs::remove_file(path)?;
     }
-    File::options().write(true).create(true).mode(0o600).open(path)
+    File::options().write(true).create(true).truncate(true).mode(0o600).open(path)
 }
 
 struct Record {

@@ -22,6 +22,7 @@ const DEFAULT_TIMEOUT_SECS: u32 = 600;
 pub(super) struct ExecArgs {
     /// Run only this seed, and keep its output and timeline even if it passes
     #[arg(long, conflicts_with_all = ["seeds", "first", "shard", "report"])]
+    #[arg(value_parser = clap::value_parser!(u64).range(..1 << 62))]
     seed: Option<u64>,
     /// The number of seeds
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..1 << 40))]
