@@ -101,7 +101,7 @@ pub(super) fn execute(args: ExecArgs) -> Result<()> {
 
     let Totals { faults, operations, .. } = report.totals;
     let mut details = sweep.remarks(&report, signals.is_pending());
-    details.push(format!("{faults} faults, {operations} requests"));
+    details.push(format!("faults: {faults}, requests: {operations}"));
     print!("{}{}", report.list_failures(), report.verdict(&details));
     for remark in remarks {
         println!("note: {}", printable_lines(&remark));
