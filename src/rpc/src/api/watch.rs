@@ -18,6 +18,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
 use prometheus::IntCounter;
 use prost::Message;
+use std::mem::take;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -58,7 +59,8 @@ pub(super) async fn watch(
         responses_sent: 0,
         pacing: None,
         reservation: None,
-        buffered_bytes: 0,
+        load_bytes: 0,
+        fragment_bytes: 0,
         requests: Some(requests),
         method: call.method.clone(),
         subject: call.subject,
@@ -84,8 +86,10 @@ struct WatchStream {
     /// Completes when this stream may send again; see `RESPONSES_PER_BATCH`.
     pacing: Option<BoxFuture<'static, ()>>,
     reservation: Option<Reservation>,
-    /// The memory charged to this stream for unsent events; see `charge_unsent`.
-    buffered_bytes: usize,
+    /// The memory reserved for the events that are being read from disk.
+    load_bytes: usize,
+    /// The memory reserved for the response whose fragments are being sent.
+    fragment_bytes: usize,
     /// `None` once the client has closed its sending side.
     requests: Option<Requests<WatchRequest>>,
     method: Method,
@@ -129,29 +133,27 @@ impl WatchStream {
         loop {
             self.poll_reservation(cx);
 
-            let is_waiting = self.reservation.is_some();
-            let mut accepted = None;
+            let mut response_bytes = None;
             let mut refused = None;
             let polled = self.session.poll_next(cx, &mut |batch| {
                 let bytes = encoding_bytes(&self.permit, batch);
-                let has_memory = if is_waiting {
-                    bytes <= FREE_BYTES.get()
-                } else {
-                    self.permit.try_reserve(bytes)
-                };
-                if has_memory {
-                    accepted = Some(batch);
-                } else {
+                if bytes > FREE_BYTES.get() && !self.permit.try_reserve(self.load_bytes + bytes) {
                     refused.get_or_insert(batch);
+                    return false;
                 }
-                has_memory
+                if batch.has_cold_values {
+                    self.load_bytes = bytes;
+                } else {
+                    response_bytes = Some(bytes);
+                }
+                true
             });
-            self.charge_unsent(&polled, accepted);
+            self.keep_reservations(&polled, response_bytes);
 
-            // A wait begins only without a response, whose own reservation it would replace.
-            let (Poll::Pending, None, Some(batch)) = (&polled, &self.reservation, refused) else {
-                return polled;
-            };
+            // A stream that waited while it holds memory could deadlock with others.
+            let may_wait =
+                polled.is_pending() && self.reservation.is_none() && self.load_bytes == 0;
+            let (true, Some(batch)) = (may_wait, refused) else { return polled };
             let permit = self.permit.clone();
             let wait = async move { permit.wait_for(encoding_bytes(&permit, batch)).await };
             self.reservation = Some(Reservation { batch: Some(batch), wait: wait.boxed() });
@@ -170,35 +172,21 @@ impl WatchStream {
         self.reservation = None;
     }
 
-    /// Charges for the events that have left the hub's queues, but are not in `polled`: those being
-    /// read from disk, and the remaining fragments of the `accepted` batch.
-    fn charge_unsent(
+    /// Keeps the reservations for a load and for a fragmented response until they are sent.
+    /// `response_bytes` is the new reservation for `polled`, unless that comes from a load.
+    fn keep_reservations(
         &mut self,
         polled: &Poll<Option<Result<WatchResponse, Error>>>,
-        accepted: Option<Batch>,
+        response_bytes: Option<usize>,
     ) {
-        // A load has a reservation, but only until the next response replaces it.
-        let reserved_bytes = if polled.is_ready() { 0 } else { self.permit.data_bytes() };
-        let size = self.session.loading_size();
-        let loading_bytes =
-            (self.permit.response_bytes(size) - size.bytes).saturating_sub(reserved_bytes);
-
-        match polled {
+        let loaded_bytes = if self.session.is_loading() { 0 } else { take(&mut self.load_bytes) };
+        self.fragment_bytes = match polled {
             Poll::Ready(Some(Ok(response))) if response.fragment => {
-                let first = accepted.map(|batch| batch.queued_bytes + loading_bytes);
-                self.charge_buffered(first.unwrap_or(self.buffered_bytes));
+                self.fragment_bytes.max(response_bytes.unwrap_or(loaded_bytes))
             }
-            _ => self.charge_buffered(loading_bytes),
-        }
-    }
-
-    /// Charges the client's memory budget for unsent events. Small amounts are not charged.
-    fn charge_buffered(&mut self, bytes: usize) {
-        let bytes = if bytes > FREE_BYTES.get() { bytes } else { 0 };
-        if bytes != self.buffered_bytes {
-            self.buffered_bytes = bytes;
-            self.permit.set(Charge::Buffered, bytes);
-        }
+            _ => 0,
+        };
+        self.permit.set_pending_bytes(self.load_bytes + self.fragment_bytes);
     }
 
     /// Checks the client's watcher limit and reserves memory for a new watcher.

@@ -46,7 +46,8 @@ impl ResponseBody {
         let bytes = frame.data_ref().map_or(0, Bytes::len);
         self.is_counted = bytes > FREE_BYTES.get();
         if self.is_counted {
-            self.permit.set(Charge::Data, charges::frame_bytes(bytes));
+            self.permit
+                .set(Charge::Data, charges::frame_bytes(bytes) + self.permit.pending_bytes());
         } else {
             self.permit.shrink_to(0);
         }

@@ -52,6 +52,8 @@ struct Call {
     kept_bytes: AtomicUsize,
     /// The part of `kept_bytes` used by the request buffer, which never shrinks.
     request_buffer_bytes: AtomicUsize,
+    /// See `set_pending_bytes`.
+    pending_bytes: AtomicUsize,
 }
 
 impl Drop for Inner {
@@ -123,6 +125,7 @@ impl Permit {
             first_bytes: bytes,
             kept_bytes: AtomicUsize::new(0),
             request_buffer_bytes: AtomicUsize::new(0),
+            pending_bytes: AtomicUsize::new(0),
         });
         let admission = connection.admission.clone();
         let permit = Permit(Some(Arc::new(Inner { admission, slot, shared, role })));
@@ -290,7 +293,7 @@ impl Permit {
 impl Permit {
     /// Returns this RPC's `Charge::Data` without locking.
     #[inline]
-    pub fn data_bytes(&self) -> usize {
+    pub(crate) fn data_bytes(&self) -> usize {
         self.0.as_ref().map_or(0, |inner| inner.shared.data_bytes.load(Ordering::Relaxed))
     }
 
@@ -364,12 +367,26 @@ impl Permit {
         Ok(())
     }
 
-    /// Shrinks the data reservation to at most `bytes`.
+    /// Shrinks the data reservation to at most `bytes`, plus what `set_pending_bytes` keeps.
     #[inline]
     pub fn shrink_to(&self, bytes: usize) {
+        let bytes = bytes + self.pending_bytes();
         if self.data_bytes() > bytes {
             self.set(Charge::Data, bytes);
         }
+    }
+
+    /// Keeps this part of the data reservation while other responses of the stream are sent.
+    pub fn set_pending_bytes(&self, bytes: usize) {
+        if let Some(call) = self.as_call() {
+            call.pending_bytes.store(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// See `set_pending_bytes`.
+    #[inline]
+    pub fn pending_bytes(&self) -> usize {
+        self.as_call().map_or(0, |call| call.pending_bytes.load(Ordering::Relaxed))
     }
 
     #[inline]

@@ -11,7 +11,6 @@ use detcd_env::{MonotonicTime, Pacer, RateLimiter, yield_now};
 use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_proto::{Error, Result};
 use detcd_state::auth::Identity;
-use detcd_state::mvcc::ResponseSize;
 use detcd_state::watch::{Batch, HubStats, Owner, StepBudget, StreamId, rejection};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -44,8 +43,7 @@ pub struct WatchSession {
     ended: bool,
     /// Reads the values of the next events that need the disk.
     load: Option<LoadTask>,
-    /// See `loading_size`.
-    loading_size: ResponseSize,
+    is_loading: bool,
 }
 
 /// Opens watch streams and catches up lagging watchers.
@@ -83,7 +81,7 @@ impl WatchService {
             end_reason,
             ended: false,
             load: None,
-            loading_size: ResponseSize::default(),
+            is_loading: false,
         })
     }
 
@@ -269,10 +267,10 @@ impl WatchSession {
         self.hub().is_some_and(|hub| hub.is_congested(self.stream))
     }
 
-    /// The size of the events that were being read from disk at the last poll. `has_memory` has
-    /// agreed to them, but other responses may be sent before them.
-    pub fn loading_size(&self) -> ResponseSize {
-        self.loading_size
+    /// Whether events were being read from disk at the last poll. `has_memory` has agreed to them,
+    /// and their memory must stay reserved while other responses pass.
+    pub fn is_loading(&self) -> bool {
+        self.is_loading
     }
 
     /// Polls for the next response. The stream ends after an error. See `Hub::poll_next` for
@@ -338,7 +336,7 @@ impl WatchSession {
             if let Some((load, outcome)) = finished {
                 hub.finish_load(self.stream, load, outcome.is_ok());
             }
-            if hub.loading_size(self.stream).is_none() {
+            if !hub.is_loading(self.stream) {
                 self.load = None;
             }
 
@@ -355,7 +353,7 @@ impl WatchSession {
 
             let response = hub.poll_next(self.stream, cx.waker(), has_memory);
             if response.is_some() || is_load_refused || !hub.can_start_load(self.stream) {
-                self.loading_size = hub.loading_size(self.stream).unwrap_or_default();
+                self.is_loading = hub.is_loading(self.stream);
                 return Some((response, hub.is_behind()));
             }
         }

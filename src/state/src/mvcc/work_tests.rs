@@ -423,10 +423,10 @@ fn canceling_a_watcher_ends_its_load() {
     hub.catch_up(&cold.store, StepBudget::default());
     assert_eq!(hub.next(stream), None);
     let _load = hub.start_load(stream, &mut |_| true).unwrap();
-    assert!(hub.loading_size(stream).is_some());
+    assert!(hub.is_loading(stream));
 
     hub.cancel(stream, 0);
-    assert_eq!(hub.loading_size(stream), None);
+    assert!(!hub.is_loading(stream));
 }
 
 #[test]

@@ -263,6 +263,25 @@ fn stalled_streams_lose_their_queues_but_no_events() {
     }
 }
 
+/// The readers poll only after catch-up has run out of work, as on a busy connection thread.
+#[test]
+fn replays_finish_although_together_they_exceed_the_memory() {
+    let mut hub = Hub::new(HubOptions { all_queues_bytes: 5000, ..Default::default() }, 1);
+    let mut store = ModelStore::default();
+    (0..300).for_each(|number| put(&mut hub, &mut store, number % 3..number % 3 + 1));
+    let replay = |number| WatchCreateRequest { key: key(number), start_revision: 2, ..same_key(0) };
+    let streams = [0, 1, 2].map(|number| watch(&mut hub, 1, |_| replay(number)));
+
+    let mut events = 0;
+    for _ in 0..300 {
+        while hub.catch_up(&store, StepBudget::default()) {}
+        for stream in streams {
+            events += std::iter::from_fn(|| hub.next(stream)).flat_map(|it| it.events).count();
+        }
+    }
+    assert_eq!(events, 300);
+}
+
 #[test]
 fn streams_that_share_a_large_revision_keep_it() {
     let mut hub = Hub::new(HubOptions { all_queues_bytes: 1 << 20, ..Default::default() }, 1);

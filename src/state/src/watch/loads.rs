@@ -8,8 +8,8 @@ use super::hub::{Hub, StreamId};
 use super::ranges::Slot;
 use super::stream::{Loading, WatcherRef};
 use super::watcher::{Batch, WatcherState};
+use crate::mvcc::Store;
 use crate::mvcc::events::Events;
-use crate::mvcc::{ResponseSize, Store};
 use detcd_proto::Result;
 
 /// The events of one response, whose values are read in bounded steps without the hub.
@@ -32,7 +32,7 @@ impl Load {
 
 impl Hub {
     /// Starts the next load of a stream, unless one is under way or `has_memory` returns false.
-    /// Pass the outcome to `finish_load`.
+    /// The memory must stay reserved until the events are sent. Pass the outcome to `finish_load`.
     pub fn start_load(
         &mut self,
         id: StreamId,
@@ -64,10 +64,10 @@ impl Hub {
         !stream.cold.is_empty() && stream.loading.is_none() && stream.fragments.is_empty()
     }
 
-    /// The size of the events that the stream is loading, or has loaded and not sent. It is `None`
-    /// once their watcher is canceled, and the caller must then drop the load.
-    pub fn loading_size(&mut self, id: StreamId) -> Option<ResponseSize> {
-        self.stream(id.0).loading.as_ref().map(|loading| loading.batch.size)
+    /// Whether the stream is loading events, or has loaded and not sent them. If their watcher is
+    /// canceled, this becomes false, and the caller must drop the load.
+    pub fn is_loading(&mut self, id: StreamId) -> bool {
+        self.stream(id.0).loading.is_some()
     }
 
     /// Ends a load, whose events are sent next if it has succeeded. Otherwise the watcher returns
@@ -78,16 +78,13 @@ impl Hub {
         let Some(loading) = loading.filter(|it| it.watcher == load.watcher) else { return };
         if has_succeeded {
             loading.events = Some(load.events.finish());
-            loading.batch.queued_bytes = loading.batch.size.bytes;
             return;
         }
 
         let slot = load.watcher.slot;
         let first = self.drop_load(slot).expect("the watcher is loading");
         self.drop_pending(slot);
-        if !matches!(self.watcher(slot).state, WatcherState::Compacted { .. }) {
-            self.set_state(slot, WatcherState::Behind, first);
-        }
+        self.rewind(slot, WatcherState::Behind, first);
         self.end_turn(slot);
         self.unpark(id);
     }

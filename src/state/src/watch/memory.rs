@@ -63,8 +63,8 @@ impl Drop for QueuedChanges {
 }
 
 impl Hub {
-    /// Empties queues if all together exceed their limit. It frees half of the limit, so that the
-    /// pass over all streams is rare. A stream with less than an equal share of that half is spared.
+    /// Empties queues if all together exceed their limit. It frees half of the limit, so that
+    /// the pass over all streams is rare. A stream within an equal share of that half is spared.
     pub(super) fn limit_memory(&mut self) {
         if self.memory.limited_bytes() <= self.options.all_queues_bytes {
             return;
@@ -76,13 +76,15 @@ impl Hub {
         let mut holders = Vec::new();
         for (id, stream) in (0..).zip(&self.streams) {
             if let Some(stream) = stream
-                && stream.held_bytes > share_bytes
+                && stream.queued_bytes > share_bytes
             {
                 holders.push((stream.last_read, StreamId(id)));
             }
         }
 
         holders.sort_unstable();
+        // One stream must make progress. Its own limit is the other half.
+        holders.pop();
         for (_, id) in holders {
             self.empty_queue(id);
             if self.memory.limited_bytes() <= target_bytes {
@@ -96,10 +98,8 @@ impl Hub {
         let slots = Vec::from_iter(self.stream(id.0).ids.values().copied());
         self.work.add(slots.len());
         for slot in slots {
-            if let Some(first) = self.drop_pending(slot)
-                && !matches!(self.watcher(slot).state, WatcherState::Compacted { .. })
-            {
-                self.set_state(slot, WatcherState::Parked, first);
+            if let Some(first) = self.drop_pending(slot) {
+                self.rewind(slot, WatcherState::Parked, first);
             }
         }
     }

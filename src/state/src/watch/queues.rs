@@ -5,10 +5,6 @@ use super::options::HubOptions;
 use super::ranges::Slot;
 use super::stream::WatcherRef;
 use super::watcher::{Item, WatcherState};
-use detcd_env::Threshold;
-
-/// While events wait for the disk, a stream may hold this many times its usual limit.
-const DISK_WAIT_FACTOR: Threshold = Threshold::new("watch/disk-wait-factor", 8, 1);
 
 impl Hub {
     /// Queues an item for a watcher, or parks the watcher if its stream is full.
@@ -16,10 +12,8 @@ impl Hub {
         let watcher = self.watcher(slot);
         if watcher.state == WatcherState::Synced {
             let is_waiting = watcher.pending.back().is_some_and(|last| last.waits_for_disk);
-            if item.has_cold_values || is_waiting || watcher.loading_from.is_some() {
-                item.waits_for_disk = true;
-                item.charged_bytes = 0;
-            }
+            item.waits_for_disk =
+                item.has_cold_values || is_waiting || watcher.loading_from.is_some();
         } else {
             // The history keeps these events, so there is no use in queuing more than can be sent.
             item.charged_bytes = item.charged_bytes.max(item.size_bytes);
@@ -33,7 +27,6 @@ impl Hub {
         stream.queued += 1;
         stream.uncounted += usize::from(item.waits_for_disk);
         stream.queued_bytes += item.charged_bytes;
-        stream.held_bytes += item.queued.bytes;
         self.queued_bytes += item.charged_bytes;
         watcher.pending_bytes += item.charged_bytes;
         watcher.pending.push_back(item);
@@ -43,23 +36,20 @@ impl Hub {
     fn has_space_for(&self, slot: Slot, item: &Item) -> bool {
         let watcher = self.watcher(slot);
         let stream = self.streams[watcher.stream as usize].as_ref().expect("the stream is open");
-        let bytes_max = self.queue_bytes();
-        if item.waits_for_disk {
-            return stream.held_bytes < bytes_max.saturating_mul(DISK_WAIT_FACTOR.get());
-        }
-
         // The last item may exceed the byte limit, or a large revision could never be sent.
         let HubOptions { queue_items, queue_items_per_watcher, .. } = self.options;
         let items = stream.queued - stream.uncounted;
         let items_max = queue_items + queue_items_per_watcher * stream.ids.len();
         let bytes = stream.queued_bytes + stream.sending_bytes;
-        !stream.is_full_for(watcher.pending.len(), items, items_max)
-            && !stream.is_full_for(watcher.pending_bytes, bytes, bytes_max)
+        (item.waits_for_disk || !stream.is_full_for(watcher.pending.len(), items, items_max))
+            && !stream.is_full_for(watcher.pending_bytes, bytes, self.queue_bytes())
     }
 
     /// The current per-stream queue limit, in bytes.
     fn queue_bytes(&self) -> usize {
         let HubOptions { queue_bytes, all_queues_bytes, .. } = self.options;
+        // See `limit_memory`.
+        let queue_bytes = queue_bytes.min(all_queues_bytes / 2);
         if self.queued_bytes < all_queues_bytes {
             return queue_bytes;
         }
@@ -91,7 +81,6 @@ impl Hub {
             stream.queued -= 1;
             stream.uncounted -= usize::from(item.waits_for_disk);
             stream.queued_bytes -= item.charged_bytes;
-            stream.held_bytes -= item.queued.bytes;
             self.queued_bytes -= item.charged_bytes;
             watcher.pending_bytes -= item.charged_bytes;
         }
@@ -111,6 +100,17 @@ impl Hub {
         self.stream(watcher.stream).drop_events_from(first);
         self.dequeue(slot, count);
         Some(first)
+    }
+
+    /// Moves a watcher back to the `first` of the events that it has dropped.
+    pub(super) fn rewind(&mut self, slot: Slot, state: WatcherState, first: i64) {
+        let watcher = self.watchers[slot as usize].as_mut().expect("the watcher exists");
+        if matches!(watcher.state, WatcherState::Compacted { .. }) {
+            // It is still canceled, but must not report progress beyond the dropped events.
+            watcher.next = first;
+        } else {
+            self.set_state(slot, state, first);
+        }
     }
 
     /// Resumes watchers that were parked on a full queue, once the queue is half empty.

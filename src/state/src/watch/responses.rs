@@ -126,10 +126,8 @@ impl Hub {
         id: StreamId,
         has_memory: &mut dyn FnMut(Batch) -> bool,
     ) -> Option<WatchResponse> {
-        let is_ready =
-            |loading: &mut Loading| loading.events.is_some() && has_memory(loading.batch);
         if let Some(Loading { watcher, batch, events: Some(events) }) =
-            self.stream(id.0).loading.take_if(is_ready)
+            self.stream(id.0).loading.take_if(|loading| loading.events.is_some())
         {
             return Some(self.send_events(id, watcher.slot, batch, events));
         }
@@ -244,6 +242,7 @@ impl Hub {
         for event in events {
             let event_size = prost::Message::encoded_len(&event);
             if size + event_size > limit && !current.events.is_empty() {
+                current.events.shrink_to_fit();
                 stream.fragments.push_back(std::mem::replace(&mut current, empty.clone()));
                 size = 0;
             }

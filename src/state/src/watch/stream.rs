@@ -56,7 +56,7 @@ pub(crate) struct Loading {
 /// one that waits for the disk or for memory lets the others pass.
 ///
 /// Invariants:
-/// - `queued`, `uncounted`, `queued_bytes` and `held_bytes` are sums over its watchers' items;
+/// - `queued`, `uncounted` and `queued_bytes` are sums over its watchers' items;
 /// - a watcher is in at most one of `turns`, `held`, `cold`, `refused` and `loading`;
 /// - events up to the revision of a progress notification are sent before it;
 /// - later events are sent after it. etcd's Go client resumes every watcher from a notification,
@@ -90,8 +90,6 @@ pub(crate) struct Stream {
     /// The queued items that do not count toward the item limit; see `Item::waits_for_disk`.
     pub(crate) uncounted: usize,
     pub(crate) queued_bytes: usize,
-    /// The memory that the items keep alive, counting a shared revision for each of them.
-    pub(crate) held_bytes: usize,
     /// The size of the most recently dequeued events. They count as queued until the reader polls
     /// again, so that a stream does not buffer one large revision while sending another.
     pub(crate) sending_bytes: usize,
@@ -135,7 +133,6 @@ impl Stream {
             queued: 0,
             uncounted: 0,
             queued_bytes: 0,
-            held_bytes: 0,
             sending_bytes: 0,
             parked: BTreeSet::new(),
             progress_requests: VecDeque::new(),

@@ -68,8 +68,8 @@ pub(crate) struct Item {
     pub(crate) charged_bytes: usize,
     /// Whether a value of the events is on disk.
     pub(crate) has_cold_values: bool,
-    /// Whether the item was published while it or an earlier item needed the disk. Such items
-    /// have a higher limit of their own, because the client is not the reason why they wait.
+    /// Whether the item was published while it or an earlier item needed the disk. Only the byte
+    /// limit applies to such items, because the client is not the reason why they wait.
     pub(crate) waits_for_disk: bool,
 }
 
@@ -87,7 +87,8 @@ pub struct Batch {
     pub queued_bytes: usize,
     /// The number of pending items in the batch.
     pub(crate) items: usize,
-    pub(crate) has_cold_values: bool,
+    /// Whether the events need a load before they can be sent.
+    pub has_cold_values: bool,
 }
 
 /// One watcher of one stream.
