@@ -118,6 +118,15 @@ impl Group {
             self.converge("a needless campaign", HEARTBEAT_TICKS)?;
         }
 
+        // A leader that still waits for a crashed member's download is not idle: it would repeat
+        // its offer, and only then learn of the failure.
+        for (id, progress) in self.running(leader).progress() {
+            let is_downloading = matches!(progress.state, ProgressState::Snapshot { .. });
+            if is_downloading && !self.running_ids().contains(&id) {
+                self.running(leader).report_snapshot(id, false);
+            }
+        }
+
         let messages_before = self.stats.messages;
         for _ in 0..FAILOVER_TICKS {
             self.tick_all()?;

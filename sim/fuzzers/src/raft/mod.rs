@@ -566,6 +566,12 @@ mod tests {
         assert_eq!(violation_of_old_seed(118_484_984), None);
     }
 
+    /// Regression test for a false positive. A leader repeated its offer to a crashed member.
+    #[test]
+    fn leader_with_an_unfinished_snapshot_is_not_taken_for_idle() {
+        assert_eq!(run(1_799_713_173, STEPS).err(), None);
+    }
+
     #[test]
     fn same_seed_produces_the_same_run() {
         for seed in 0..50 {
