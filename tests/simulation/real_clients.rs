@@ -85,6 +85,22 @@ fn failed_seed_names_its_reason_its_files_and_a_command_that_repeats_it() {
 }
 
 #[test]
+fn passing_run_keeps_the_files_of_a_failure() {
+    let dir = install();
+    let exec =
+        |script| installed(&dir, &["exec", "--seed=0", "--no-faults", "--", "bash", "-c", script]);
+
+    // The command may also clean the directory in which its files are saved.
+    assert!(!exec("rm -r target; echo rare; exit 1").run().status.success());
+    let request = r#"url=${ETCDCTL_ENDPOINTS%%,*}; exec 3<>/dev/tcp/127.0.0.1/${url##*:}
+        printf 'GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n' >&3; read -r <&3"#;
+    exec(request).run_ok();
+
+    assert_eq!(fs::read_to_string(dir.join("target/exec/seed-0.log")).unwrap(), "rare\n");
+    fs::remove_dir_all(dir).unwrap();
+}
+
+#[test]
 fn interrupted_exec_ends_the_processes_of_its_command() {
     let dir = install();
     let script = "mkfifo alive; sleep 60 > alive & wait";

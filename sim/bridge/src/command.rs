@@ -2,18 +2,19 @@
 
 use crate::live::User;
 use crate::message::Input;
-use crate::processes;
+use crate::processes::{self, Family, MARK_VARIABLE};
 use detcd_env::locks::Mutex;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// The process groups of all running copies.
 pub struct Groups {
     /// `None` once they have been killed, so that no further copy starts.
-    running: Mutex<Option<Vec<Pid>>>,
+    running: Mutex<Option<Vec<Family>>>,
 }
 
 impl Default for Groups {
@@ -25,29 +26,30 @@ impl Default for Groups {
 impl Groups {
     /// Kills all copies. They are not in the terminal's process group, so Ctrl-C misses them.
     pub fn kill_all(&self) {
-        for group in self.running.lock().take().unwrap_or_default() {
-            _ = kill_process_group(group, Signal::KILL);
-        }
+        self.running.lock().take().unwrap_or_default().iter().for_each(Family::kill);
     }
 
-    fn spawn(&self, command: &mut Command) -> io::Result<Child> {
+    fn spawn(&self, command: &mut Command) -> io::Result<(Child, Family)> {
+        static COPIES: AtomicU64 = AtomicU64::new(0);
+        let mark = format!("{}-{}", std::process::id(), COPIES.fetch_add(1, Ordering::Relaxed));
+
         let mut running = self.running.lock();
         let running = running.as_mut().ok_or(io::ErrorKind::Interrupted)?;
-        let child = command.process_group(0).spawn()?;
-        running.push(Pid::from_child(&child));
-        Ok(child)
+        let child = command.env(MARK_VARIABLE, &mark).process_group(0).spawn()?;
+        let family = Family { group: Pid::from_child(&child), mark };
+        running.push(family.clone());
+        Ok((child, family))
     }
 
-    fn kill(&self, group: Pid) {
+    fn kill(&self, family: &Family) {
         if let Some(running) = &mut *self.running.lock() {
-            running.retain(|other| *other != group);
-            // This fails only if all processes of the group have exited.
-            _ = kill_process_group(group, Signal::KILL);
+            running.retain(|other| other != family);
+            family.kill();
         }
     }
 }
 
-/// One copy of the command. It starts when the cluster is ready, and dropping it kills its group.
+/// One copy of the command. It starts when the cluster is ready, and dropping it kills it.
 pub struct Copy<'a> {
     command: Command,
     timeout: Duration,
@@ -59,7 +61,7 @@ pub struct Copy<'a> {
 
 enum State {
     Waiting,
-    Running { child: Child, since: Instant },
+    Running { child: Child, family: Family, since: Instant },
     NotStarted(io::Error),
 }
 
@@ -68,9 +70,9 @@ impl<'a> Copy<'a> {
         Copy { command, timeout, groups, state: State::Waiting, pauses: Vec::new() }
     }
 
-    fn group(&self) -> Option<Pid> {
+    fn family(&self) -> Option<&Family> {
         match &self.state {
-            State::Running { child, .. } => Some(Pid::from_child(child)),
+            State::Running { family, .. } => Some(family),
             State::Waiting | State::NotStarted(_) => None,
         }
     }
@@ -80,16 +82,16 @@ impl<'a> Copy<'a> {
 impl User for Copy<'_> {
     fn ready(&mut self) {
         self.state = match self.groups.spawn(&mut self.command) {
-            Ok(child) => State::Running { child, since: Instant::now() },
+            Ok((child, family)) => State::Running { child, family, since: Instant::now() },
             Err(error) => State::NotStarted(error),
         };
     }
 
     fn pause(&mut self, instance: u8, ports: &[u16]) {
-        let Some(group) = self.group() else { return };
-        let pids = processes::connected_to(group, ports);
+        let Some(family) = self.family() else { return };
+        let pids = processes::connected_to(family, ports);
         if pids.is_empty() {
-            _ = kill_process_group(group, Signal::STOP);
+            _ = kill_process_group(family.group, Signal::STOP);
         }
         for pid in &pids {
             _ = kill_process(*pid, Signal::STOP);
@@ -98,7 +100,7 @@ impl User for Copy<'_> {
     }
 
     fn resume(&mut self, instance: u8) {
-        let Some(group) = self.group() else { return };
+        let Some(&Family { group, .. }) = self.family() else { return };
         let Some(at) = self.pauses.iter().position(|(own, _)| *own == instance) else { return };
         let (_, pids) = self.pauses.remove(at);
 
@@ -116,7 +118,7 @@ impl User for Copy<'_> {
         let failure = match &mut self.state {
             State::Waiting => return None,
             State::NotStarted(error) => format!("the command could not be started: {error}"),
-            State::Running { child, since } => match child.try_wait() {
+            State::Running { child, since, .. } => match child.try_wait() {
                 Ok(Some(status)) if status.success() => return Some(Input::End(None)),
                 Ok(Some(status)) => format!("the command failed ({status})"),
                 Ok(None) if since.elapsed() < self.timeout => return None,
@@ -130,8 +132,8 @@ impl User for Copy<'_> {
 
 impl Drop for Copy<'_> {
     fn drop(&mut self) {
-        if let State::Running { child, .. } = &mut self.state {
-            self.groups.kill(Pid::from_child(child));
+        if let State::Running { child, family, .. } = &mut self.state {
+            self.groups.kill(family);
             _ = child.wait();
         }
     }
@@ -167,6 +169,22 @@ mod tests {
 
         copy.ready();
         assert!(matches!(wait(&mut copy), Input::End(Some(text)) if text.contains("timed out")));
+        drop(copy);
+
+        assert_eq!(io::read_to_string(reader).unwrap(), "");
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn timeout_kills_children_in_other_groups() {
+        let (reader, writer) = io::pipe().unwrap();
+        let mut command = shell("setsid sh -c 'sleep 20; echo survived' & wait");
+        command.stdout(writer);
+        let groups = Groups::default();
+        let mut copy = Copy::new(command, Duration::from_millis(300), &groups);
+
+        copy.ready();
+        wait(&mut copy);
         drop(copy);
 
         assert_eq!(io::read_to_string(reader).unwrap(), "");

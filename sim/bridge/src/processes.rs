@@ -1,16 +1,51 @@
-//! Finds the processes of a command that use certain ports, through Linux's `/proc`.
+//! Finds and signals the processes of a command, through Linux's `/proc`.
 
-use rustix::process::Pid;
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-/// The processes in `group` that are connected to one of the local `ports`, or all of its
-/// processes if none is. Empty on a system without `/proc`.
-pub(crate) fn connected_to(group: Pid, ports: &[u16]) -> Vec<Pid> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
-    let members = Vec::from_iter(pids.filter(|pid| group_of(*pid) == Some(group)));
+/// The variable that all descendants of a command inherit.
+pub(crate) const MARK_VARIABLE: &str = "DETCD_SIM_COPY";
+
+/// The processes of one command: those in its group, and those that carry its mark. A wrapper such
+/// as `timeout` or `setsid` moves its child to another group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Family {
+    pub(crate) group: Pid,
+    /// The value of `MARK_VARIABLE`.
+    pub(crate) mark: String,
+}
+
+impl Family {
+    /// Empty on a system without `/proc`.
+    fn members(&self) -> Vec<Pid> {
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids =
+            entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
+        pids.filter(|pid| group_of(*pid) == Some(self.group) || self.has_mark(*pid)).collect()
+    }
+
+    fn has_mark(&self, pid: Pid) -> bool {
+        let variable = format!("{MARK_VARIABLE}={}", self.mark);
+        let environment = fs::read(format!("/proc/{}/environ", pid.as_raw_nonzero()));
+        environment
+            .is_ok_and(|all| all.split(|byte| *byte == 0).any(|it| it == variable.as_bytes()))
+    }
+
+    /// Sending a signal fails only if the process has exited.
+    pub(crate) fn kill(&self) {
+        _ = kill_process_group(self.group, Signal::KILL);
+        for pid in self.members() {
+            _ = kill_process(pid, Signal::KILL);
+        }
+    }
+}
+
+/// The processes of `family` that are connected to one of the local `ports`, or all of them if none
+/// is. Empty on a system without `/proc`.
+pub(crate) fn connected_to(family: &Family, ports: &[u16]) -> Vec<Pid> {
+    let members = family.members();
 
     // Java connects to IPv4 addresses with IPv6 sockets.
     let mut sockets = BTreeSet::new();

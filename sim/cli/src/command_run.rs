@@ -13,12 +13,15 @@ use sim_check::outcome::Outcome;
 use sim_plan::Plan;
 use sim_report::trace_options::TraceOptions;
 use std::collections::BTreeMap;
-use std::fs;
+use std::env;
+use std::fs::{self, DirBuilder, Permissions};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 pub(crate) const OUTPUT_DIR: &str = "target/exec";
+const PASSED_DIR: &str = "target/exec/passed";
 /// A sweep shortens long failures, and must not cut off the paths that follow the reason.
 const REASON_CHARS_MAX: usize = 180;
 /// The number of seeds whose remarks are printed.
@@ -30,7 +33,7 @@ pub(crate) struct CommandRun {
     settings: ClusterSettings,
     keeps_passed: bool,
     groups: Groups,
-    /// Holds the files of running seeds, apart from those of any other sweep in this directory.
+    /// Holds the files of running seeds. It is not in `target`, which the command may clean.
     scratch_dir: PathBuf,
     remarks: Mutex<BTreeMap<u64, String>>,
     /// One entry for each seed whose lag is notable.
@@ -44,8 +47,12 @@ impl CommandRun {
         settings: ClusterSettings,
         keeps_passed: bool,
     ) -> Result<CommandRun> {
-        let scratch_dir = Path::new(OUTPUT_DIR).join(format!("running-{}", std::process::id()));
-        fs::create_dir_all(&scratch_dir).context(OUTPUT_DIR)?;
+        fs::create_dir_all(OUTPUT_DIR).context(OUTPUT_DIR)?;
+        let scratch_dir = env::temp_dir().join(format!("detcd-sim-{}", std::process::id()));
+        // A killed process with the same ID may have left it.
+        _ = fs::remove_dir_all(&scratch_dir);
+        let created = DirBuilder::new().mode(0o700).create(&scratch_dir);
+        created.with_context(|| scratch_dir.display().to_string())?;
         Ok(CommandRun {
             words,
             timeout,
@@ -96,22 +103,20 @@ impl CommandRun {
         drop(copy);
         let Served { mut outcome, lag, mut remarks } = served?;
 
-        // The files of an earlier failure would be mistaken for those of this run.
-        let saved = ["log", "tape", "html"].map(|kind| file(Path::new(OUTPUT_DIR), seed, kind));
-        for path in &saved {
-            _ = fs::remove_file(path);
-        }
         let mut paths = String::new();
         if outcome.violation.is_some() || self.keeps_passed {
-            let [saved_log, saved_tape, page] = &saved;
-            fs::rename(&log, saved_log)?;
-            fs::rename(&tape, saved_tape)?;
+            // A failure may never repeat, so a run that passes must not replace its files.
+            let dir = if outcome.violation.is_some() { OUTPUT_DIR } else { PASSED_DIR };
+            let [saved_log, saved_tape, page] =
+                &["log", "tape", "html"].map(|kind| file(Path::new(dir), seed, kind));
+            fs::create_dir_all(dir).context(dir)?;
+            fs::copy(&log, saved_log).context(dir)?;
+            fs::copy(&tape, saved_tape).context(dir)?;
             remarks.extend(write_timeline(saved_tape, page).err().map(|it| format!("{it:#}")));
             paths = format!("\n  output: {}\n  timeline: {}", saved_log.display(), page.display());
-        } else {
-            fs::remove_file(&log)?;
-            fs::remove_file(&tape)?;
         }
+        fs::remove_file(&log)?;
+        fs::remove_file(&tape)?;
 
         self.lags.lock().extend(lag.is_notable().then_some(lag));
         if let Some(violation) = &mut outcome.violation {
@@ -151,7 +156,11 @@ fn file(dir: &Path, seed: u64, extension: &str) -> PathBuf {
 
 /// Replays the tape, and never the command, whose timing would differ.
 fn write_timeline(tape: &Path, page: &Path) -> Result<()> {
+    // The page of an earlier run would be mistaken for this one's.
+    _ = fs::remove_file(page);
     let replay = Replay::run(tape)?;
     replay.incident.render(&replay.outcome, page.to_str(), &TraceOptions::default())?;
+    // Like the tape, it shows stored values.
+    fs::set_permissions(page, Permissions::from_mode(0o600))?;
     replay.fidelity().map(drop)
 }

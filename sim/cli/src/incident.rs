@@ -82,6 +82,9 @@ pub(crate) enum ReadIncidentError {
     /// Neither a file nor an incident has this name.
     #[error("no such file or incident: {0}; use the `incidents` command to list incidents")]
     NotFound(String),
+    /// An empty file would be a valid plan, so a tape that lost its start is not parsed as one.
+    #[error("{0} is empty or damaged, or is a tape where a plan is expected")]
+    NotAPlan(PathBuf),
     /// The file could not be read.
     #[error(transparent)]
     File(#[from] FileError),
@@ -126,6 +129,9 @@ impl Incident {
     /// Reads an incident by its path or by its name.
     pub(crate) fn read(name: &str) -> Result<Incident, ReadIncidentError> {
         if let Some(path) = find(name) {
+            if path.extension() == Some("tape".as_ref()) {
+                return Err(ReadIncidentError::NotAPlan(path));
+            }
             return Incident::parse(&path, &files::read_to_string(&path)?);
         }
 

@@ -16,7 +16,8 @@ fn exec_script(script: &str) -> Result<()> {
     exec.current_dir(&dir).args(["exec", "--seed=0", "--no-faults", "--", "sh", "-ec", &script]);
 
     let output = exec.try_run()?;
-    println!("{}{}", output.combined(), fs::read_to_string(dir.join("target/exec/seed-0.log"))?);
+    let saved = if output.status.success() { "target/exec/passed" } else { "target/exec" };
+    println!("{}{}", output.combined(), fs::read_to_string(dir.join(saved).join("seed-0.log"))?);
     ensure!(output.status.success(), "the seed failed");
     // The notes would also say so if the replay for the timeline differed.
     ensure!(!output.stdout.contains("not checked") && !output.stdout.contains("differs"));

@@ -94,7 +94,11 @@ pub(super) fn execute(args: ExecArgs) -> Result<()> {
         ..Sweep::new(args.seed.unwrap_or(args.first), Some(count), args.jobs, subject)
     };
 
+    // The copies are in process groups of their own, which a closed terminal does not reach.
     let signals = DeferredSignals::new();
+    if !is_hangup_ignored() {
+        signals.include(libc::SIGHUP);
+    }
     let report = sweep.run(&|| signals.is_pending());
     let remarks = run.finish();
     let report = report?;
@@ -115,6 +119,17 @@ pub(super) fn execute(args: ExecArgs) -> Result<()> {
     }
     drop(signals);
     report.check()
+}
+
+/// Whether this process was started under `nohup`.
+#[expect(unsafe_code, reason = "there is no safe way to query a signal's action")]
+fn is_hangup_ignored() -> bool {
+    // SAFETY: all zeros are a valid `sigaction`, and the call only writes to it.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(libc::SIGHUP, std::ptr::null(), &raw mut action);
+        action.sa_sigaction == libc::SIG_IGN
+    }
 }
 
 /// The arguments that, together with a seed, repeat a run.

@@ -20,12 +20,15 @@ impl Flags {
         let flags = Flags { is_fatal: Arc::default(), received: Arc::default() };
         // A second signal is deferred too, because `timeout` sends two in quick succession. The
         // verdict does not wait for running seeds, so there is nothing to cut short.
-        for signal in [SIGINT, SIGTERM] {
-            flag::register_conditional_default(signal, flags.is_fatal.clone())
-                .and_then(|_| flag::register_usize(signal, flags.received.clone(), signal as usize))
-                .expect("these signals can be handled");
-        }
+        flags.handle(SIGINT);
+        flags.handle(SIGTERM);
         flags
+    }
+
+    fn handle(&self, signal: i32) {
+        flag::register_conditional_default(signal, self.is_fatal.clone())
+            .and_then(|_| flag::register_usize(signal, self.received.clone(), signal as usize))
+            .expect("these signals can be handled");
     }
 }
 
@@ -38,6 +41,11 @@ impl DeferredSignals {
     pub fn new() -> DeferredSignals {
         FLAGS.is_fatal.store(false, Ordering::SeqCst);
         DeferredSignals(())
+    }
+
+    /// Defers another signal too.
+    pub fn include(&self, signal: i32) {
+        FLAGS.handle(signal);
     }
 
     pub fn is_pending(&self) -> bool {
