@@ -1,12 +1,10 @@
-//! Bounds the memory of all queued events together.
+//! Counts the memory of all queued events together, which `Hub::limit_memory` bounds.
 //!
 //! A stream's own limit cannot do that: it has a floor, its last item may exceed it, and it counts
 //! a shared revision once for each watcher. So the hub also counts each queued revision exactly
 //! once. If they take too much, the streams that were read longest ago lose their queues. Their
 //! watchers read those events from the history when their clients return.
 
-use super::hub::{Hub, StreamId};
-use super::watcher::WatcherState;
 use crate::mvcc::Change;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -44,7 +42,7 @@ impl QueueMemory {
     }
 
     /// The total without the largest revision, which must fit however large it is.
-    fn limited_bytes(&self) -> usize {
+    pub(super) fn limited_bytes(&self) -> usize {
         let sizes = self.lock();
         sizes.total_bytes - sizes.counts.last_key_value().map_or(0, |(bytes, _)| *bytes)
     }
@@ -58,49 +56,6 @@ impl Drop for QueuedChanges {
         *count -= 1;
         if *count == 0 {
             sizes.counts.remove(&self.bytes);
-        }
-    }
-}
-
-impl Hub {
-    /// Empties queues if all together exceed their limit. It frees half of the limit, so that
-    /// the pass over all streams is rare. A stream within an equal share of that half is spared.
-    pub(super) fn limit_memory(&mut self) {
-        if self.memory.limited_bytes() <= self.options.all_queues_bytes {
-            return;
-        }
-
-        let target_bytes = self.options.all_queues_bytes / 2;
-        let share_bytes = target_bytes / self.streams.len();
-        self.work.add_sequential(self.streams.len());
-        let mut holders = Vec::new();
-        for (id, stream) in (0..).zip(&self.streams) {
-            if let Some(stream) = stream
-                && stream.queued_bytes > share_bytes
-            {
-                holders.push((stream.last_read, StreamId(id)));
-            }
-        }
-
-        holders.sort_unstable();
-        // One stream must make progress. Its own limit is the other half.
-        holders.pop();
-        for (_, id) in holders {
-            self.empty_queue(id);
-            if self.memory.limited_bytes() <= target_bytes {
-                return;
-            }
-        }
-    }
-
-    /// Parks each watcher at its first queued event. The reader resumes them when it next polls.
-    fn empty_queue(&mut self, id: StreamId) {
-        let slots = Vec::from_iter(self.stream(id.0).ids.values().copied());
-        self.work.add(slots.len());
-        for slot in slots {
-            if let Some(first) = self.drop_pending(slot) {
-                self.rewind(slot, WatcherState::Parked, first);
-            }
         }
     }
 }

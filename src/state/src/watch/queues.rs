@@ -61,6 +61,47 @@ impl Hub {
         share.max(floor).min(queue_bytes)
     }
 
+    /// Empties queues if all together exceed their limit. It frees half of the limit, so that
+    /// the pass over all streams is rare. A stream within an equal share of that half is spared.
+    pub(super) fn limit_memory(&mut self) {
+        if self.memory.limited_bytes() <= self.options.all_queues_bytes {
+            return;
+        }
+
+        let target_bytes = self.options.all_queues_bytes / 2;
+        let share_bytes = target_bytes / self.streams.len();
+        self.work.add_sequential(self.streams.len());
+        let mut holders = Vec::new();
+        for (id, stream) in (0..).zip(&self.streams) {
+            if let Some(stream) = stream
+                && stream.queued_bytes > share_bytes
+            {
+                holders.push((stream.last_read, StreamId(id)));
+            }
+        }
+
+        holders.sort_unstable();
+        // One stream must make progress. Its own limit is the other half.
+        holders.pop();
+        for (_, id) in holders {
+            self.empty_queue(id);
+            if self.memory.limited_bytes() <= target_bytes {
+                return;
+            }
+        }
+    }
+
+    /// Parks each watcher at its first queued event. The reader resumes them when it next polls.
+    fn empty_queue(&mut self, id: StreamId) {
+        let slots = Vec::from_iter(self.stream(id.0).ids.values().copied());
+        self.work.add(slots.len());
+        for slot in slots {
+            if let Some(first) = self.drop_pending(slot) {
+                self.rewind(slot, WatcherState::Parked, first);
+            }
+        }
+    }
+
     /// Gives a watcher a turn on its stream, if it has something to send and no turn yet.
     pub(super) fn schedule(&mut self, slot: Slot) {
         let watcher = self.watchers[slot as usize].as_mut().expect("the watcher exists");
