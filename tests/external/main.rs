@@ -130,6 +130,7 @@ fn single_trials() -> Vec<Trial> {
         trial_without_tools("vm::debian::stalled_clients", vm::stalled_clients::run),
         trial_without_tools("vm::debian::upgrade", vm::package::upgrade_and_back),
         trial_without_tools("vm::debian::wal_dir", vm::package::separate_wal_dir),
+        trial_without_tools("vm::mixed_values", vm::mixed_values::run),
         trial_without_tools("vm::power_cuts::with_syncs", vm::power_cuts::with_syncs),
         trial_without_tools("vm::power_cuts::without_syncs", vm::power_cuts::without_syncs),
     ]

@@ -23,8 +23,16 @@ const SHELL_PORT: u16 = 23;
 /// The shell prints this before the exit code of a script.
 const EXIT_MARK: &str = "exit code: ";
 
-const MODULES: [&str; 7] =
-    ["virtio_pci", "virtio_blk", "virtio_net", "crc32c_generic", "ext4", "xfs", "tcp_bbr"];
+const MODULES: [&str; 8] = [
+    "virtio_pci",
+    "virtio_blk",
+    "virtio_net",
+    "crc32c_generic",
+    "ext4",
+    "xfs",
+    "overlay",
+    "tcp_bbr",
+];
 /// All options but the first are only for speed.
 const KERNEL_OPTIONS: &str = "console=ttyS0 quiet mitigations=off cryptomgr.notests no_timer_check";
 /// Without udev, systemd would wait for a getty device that never appears.
