@@ -147,6 +147,11 @@ pub(crate) fn parse_response(
     // A stream wraps each line in `error` or `result`. A unary response has no such wrapper.
     let error = if json["error"].is_object() { &json["error"] } else { &json };
     if let (Some(code), Some(text)) = (error["code"].as_i64(), error["message"].as_str()) {
+        // This is the gateway's documented error for a very deep transaction. The model knows it by
+        // its gRPC name, and checks that the transaction is indeed over the limit.
+        if text.starts_with("recursion limit exceeded") {
+            return Some(Err(detcd_proto::to_status(detcd_proto::Error::TooManyOps)));
+        }
         return Some(Err(Status::new(Code::from(code as i32), text)));
     }
 
