@@ -81,10 +81,8 @@ impl World {
                 }
             }
             7 => {
-                let budget = StepBudget {
-                    changes: 1 + usize::from(a % 8),
-                    items: 1 + usize::from(b % 8),
-                };
+                let budget =
+                    StepBudget { changes: 1 + usize::from(a % 8), items: 1 + usize::from(b % 8) };
                 self.hub.catch_up(&self.store, budget);
             }
             _ if !self.readers.is_empty() => {
