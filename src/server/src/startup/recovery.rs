@@ -195,9 +195,13 @@ fn raft_log(log: WalState, state: &mut StateMachine, keep_entries: u64) -> Recov
     }
 
     // Peers are judged by the origin from the first message on, before the WAL has been replayed.
+    // If the state is lost, the WAL lacks what came before it, and the origin stays unknown until a
+    // snapshot arrives.
     let mut lineage = state.lineage.clone();
-    let committed = log.entries.iter().take_while(|entry| entry.index <= log.hard_state.commit);
-    lineage.origin = lineage::lineage_after(lineage.clone(), applied.term, committed).origin;
+    if !state.is_lost() {
+        let committed = log.entries.iter().take_while(|entry| entry.index <= log.hard_state.commit);
+        lineage.origin = lineage::lineage_after(lineage.clone(), applied.term, committed).origin;
+    }
 
     entries.extend(log.entries);
     Recovered {
