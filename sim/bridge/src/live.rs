@@ -1,4 +1,4 @@
-//! Serves real clients: the loop that runs on the calling thread, beside the simulation's thread.
+//! Serves real clients: the loop that runs on the calling thread, outside the simulation.
 
 use crate::message::{Input, Output, Outside};
 use crate::pace::{Lag, Pacer};

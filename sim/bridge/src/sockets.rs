@@ -12,7 +12,7 @@ use std::net::Shutdown;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-/// Written bytes are acknowledged in batches of this size, because each input goes on the tape.
+/// Written bytes are acknowledged in batches of this size, because each input is recorded.
 const ACKNOWLEDGED_BYTES_MIN: usize = WINDOW_BYTES / 4;
 
 /// All ports and their connections. A port's token is its index, and a connection's is its ID.
