@@ -417,3 +417,35 @@ fn new_cluster_batch(
     let hard_state = HardState { term, vote: None, commit };
     WalBatch { hard_state: Some(hard_state), entries, ..WalBatch::default() }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_state::apply::operations::FEATURE_VERSION;
+    use detcd_state::apply::request::Op;
+    use detcd_state::auth::Identity;
+
+    #[test]
+    fn member_without_a_state_takes_no_origin_from_the_rest_of_its_log() {
+        // Any later leader may set the version again, but only the first such entry is the origin.
+        let version = Op::ClusterVersion(raftpb::ClusterVersion {
+            version: "3.7.0".into(),
+            feature_version: FEATURE_VERSION,
+            ..Default::default()
+        });
+        let data = request::encode_with_nonce(1, 7, &Identity::Server, version);
+        let log = WalState {
+            metadata: WalMetadata { cluster_id: 1, member_id: 2 },
+            hard_state: HardState { term: 4, vote: None, commit: 41 },
+            entries: vec![Entry { term: 4, index: 41, kind: EntryKind::Normal, data }],
+            covered: Vec::new(),
+            term_at_checkpoint: None,
+            repaired: None,
+        };
+        let mut state = StateMachine::lost(Position { index: 40, term: 4 }, Members::default(), 1);
+
+        let recovered = raft_log(log, &mut state, 0);
+
+        assert_eq!(recovered.lineage.origin, None);
+    }
+}
