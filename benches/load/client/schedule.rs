@@ -1,7 +1,9 @@
 //! Open-loop scheduling: requests are due at fixed times, whether or not earlier ones completed.
 
-use futures::Stream;
+use crate::report::Sample;
+use anyhow::Result;
 use futures::channel::mpsc;
+use futures::{Stream, StreamExt};
 use std::time::{Duration, Instant};
 
 /// The number of requests in `duration` at `rate` per second.
@@ -27,4 +29,20 @@ pub(crate) fn start(rate: u64, duration: Duration) -> impl Stream<Item = (u64, I
         }
     });
     receiver
+}
+
+/// Starts each call when it is due, and gathers the latencies that the calls return.
+pub(crate) async fn open_loop<F: Future<Output = Result<Duration>>>(
+    rate: u64,
+    duration: Duration,
+    call: impl Fn(u64, Instant) -> F,
+) -> Result<Sample> {
+    let calls = start(rate, duration).map(|(number, due)| call(number, due));
+    let mut latencies = calls.buffer_unordered(usize::MAX);
+
+    let mut sample = Sample::default();
+    while let Some(latency) = latencies.next().await {
+        sample.add_latency(latency?);
+    }
+    Ok(sample)
 }

@@ -18,12 +18,14 @@ use harness::Cluster;
 use harness::certificates::Certificates;
 use options::Part;
 use pages::tables;
-use parts::{backup, calls, curve, failover, kubernetes};
+use parts::{backup, calls, curve, failover, kubernetes, slow_disk};
 use results::{Recorder, Results, Server};
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 const MEMBERS: usize = 3;
+/// What an fsync takes on a typical cloud disk.
+const CLOUD_FSYNC: Duration = Duration::from_millis(2);
 
 /// Runs the benchmark or loads saved results, then regenerates the pages.
 ///
@@ -105,7 +107,8 @@ async fn measure_part(
     let part = recorder.part;
     let start = || match part {
         Part::Tls => start_with_tls(certificates.prepare(binary, MEMBERS, true)?),
-        Part::SlowFsync => Ok(slow_fsync::start(binary, MEMBERS)?),
+        Part::SlowFsync => Ok(slow_fsync::start(binary, MEMBERS, CLOUD_FSYNC)?),
+        Part::SlowDisk => Ok(slow_fsync::start(binary, MEMBERS, slow_disk::FSYNC)?),
         Part::Backup => Ok(Cluster::start(binary, 1, &[])?),
         _ => Ok(Cluster::start(binary, MEMBERS, &[])?),
     };
@@ -120,6 +123,7 @@ async fn measure_part(
             }
             Ok(())
         }
+        Part::SlowDisk => slow_disk::measure(&start()?, options, recorder).await,
         Part::Curve => curve::measure(&start()?, options, recorder).await,
         Part::Kubernetes => kubernetes::measure(&start()?, options, recorder).await,
         Part::Backup => backup::measure(&start()?, recorder).await,

@@ -33,6 +33,7 @@ pub(super) enum Part {
     Plain,
     Tls,
     SlowFsync,
+    SlowDisk,
     Aged,
     Memory,
     Curve,

@@ -24,6 +24,8 @@ pub(super) enum Metric {
     Achieved,
     P50,
     P99,
+    /// The median latency as a multiple of the delay of one fsync.
+    P50InFsyncs,
     Time,
     Size,
     /// The time to send the same number of bytes over the same path, without a server or HTTP/2.
@@ -85,6 +87,7 @@ impl Metric {
             Metric::Achieved => "% achieved",
             Metric::P50 => "p50 ms",
             Metric::P99 => "p99 ms",
+            Metric::P50InFsyncs => "p50 in fsyncs",
             Metric::Time => "ms",
             Metric::Size => "MB",
             Metric::BareTcp => "bare TCP ms",

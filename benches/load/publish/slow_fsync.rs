@@ -13,15 +13,13 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use std::{io, mem, thread};
 
-const DELAY: Duration = Duration::from_millis(2);
-
-/// Starts `count` members whose `fsync` and `fdatasync` calls each take an additional 2 ms.
-pub(super) fn start(binary: &Path, count: usize) -> io::Result<Cluster> {
+/// Starts `count` members whose `fsync` and `fdatasync` calls each take an additional `delay`.
+pub(super) fn start(binary: &Path, count: usize, delay: Duration) -> io::Result<Cluster> {
     // A filter applies to the calling thread and its children and cannot be removed, so install it
     // on a temporary thread. The listener's thread must not inherit it, or it would never exit.
     let (sender, listeners) = mpsc::channel();
     thread::Builder::new()
-        .spawn(move || listeners.recv().map(|listener| delay_calls(&listener)))?;
+        .spawn(move || listeners.recv().map(|listener| delay_calls(&listener, delay)))?;
 
     thread::scope(|scope| {
         let starter = scope.spawn(|| {
@@ -62,9 +60,9 @@ fn install_filter() -> io::Result<OwnedFd> {
     }
 }
 
-/// Resumes each blocked call after `DELAY`, until all members have exited. Delays overlap, as
+/// Resumes each blocked call after `delay`, until all members have exited. Delays overlap, as
 /// they would on separate disks.
-fn delay_calls(listener: &OwnedFd) {
+fn delay_calls(listener: &OwnedFd, delay: Duration) {
     let (sender, blocked) = mpsc::channel();
     thread::scope(|scope| {
         scope.spawn(move || {
@@ -74,7 +72,7 @@ fn delay_calls(listener: &OwnedFd) {
         });
 
         for (id, blocked_at) in blocked {
-            thread::sleep(DELAY.saturating_sub(blocked_at.elapsed()));
+            thread::sleep(delay.saturating_sub(blocked_at.elapsed()));
             resume(listener, id);
         }
     });

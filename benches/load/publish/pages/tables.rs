@@ -2,9 +2,10 @@
 
 use super::cell::Cell;
 use crate::publish::options::{Part, Workload};
+use crate::publish::parts::slow_disk;
 use crate::publish::results::Metric::{
     self, AnonymousMemory, BareRoundTrip, BareSync, BareTcp, CpuPerCall, GeneratorCores, IdleCpu,
-    LowerBound, OverLowerBound, P50, P99, PeakRss, Rate, ServerCores, Size, Time,
+    LowerBound, OverLowerBound, P50, P50InFsyncs, P99, PeakRss, Rate, ServerCores, Size, Time,
 };
 use crate::publish::results::{Results, Server};
 
@@ -14,10 +15,11 @@ const CALLS: &[Metric] = &[Rate, P50, P99, CpuPerCall, GeneratorCores];
 type Table = (&'static str, Part, &'static [Metric]);
 
 /// The tables of the manual.
-const HEADLINES: [Table; 7] = [
+const HEADLINES: [Table; 8] = [
     ("Without TLS", Part::Plain, CALLS),
     ("With mutual TLS", Part::Tls, CALLS),
     ("With 2 ms fsyncs", Part::SlowFsync, CALLS),
+    ("With 10 ms fsyncs, under concurrent load", Part::SlowDisk, &[P50InFsyncs, P50, P99]),
     ("Memory for the same number of requests", Part::Memory, &[AnonymousMemory, PeakRss]),
     ("Kubernetes workload latency", Part::Kubernetes, &[P50, P99]),
     (
@@ -98,14 +100,14 @@ pub(super) fn short(results: &Results) -> String {
     let mut text = "| | etcd | detcd | detcd / etcd | Per-round range |\n".to_string();
     text += "|---|--:|--:|--:|--:|\n";
 
-    // Latency is quoted for one client, because under load it mostly reflects CPU contention.
-    let puts = Workload::Put.title();
-    let single = Workload::SinglePut.title();
+    // Latency is not quoted at peak load, where it mostly reflects CPU contention.
+    let (memory_part, memory_row) = worst_memory_row(results);
     let rows = [
-        ("Puts per second, 1,000 clients", Part::Plain, puts, Rate),
-        ("Peak anonymous MiB during 100,000 puts", Part::Memory, puts, AnonymousMemory),
-        ("Single-client put latency, p50 ms", Part::Plain, single, P50),
-        ("Single-client put latency with 2 ms fsyncs, p50 ms", Part::SlowFsync, single, P50),
+        ("Puts per second, 1,000 clients", Part::Plain, Workload::Put.title(), Rate),
+        ("Put latency, 1 client, p50 ms", Part::Plain, Workload::SinglePut.title(), P50),
+        ("Slow disk under load: puts, in fsyncs", Part::SlowDisk, slow_disk::PUTS, P50InFsyncs),
+        ("Slow disk under load: reads, in fsyncs", Part::SlowDisk, slow_disk::READS, P50InFsyncs),
+        ("Anonymous MiB, in our worst workload", memory_part, memory_row, AnonymousMemory),
     ];
     for (title, part, row, metric) in rows {
         text += &Cell::new(results, part, row, metric).as_row(title);
@@ -116,4 +118,19 @@ pub(super) fn short(results: &Results) -> String {
         text += &Cell::new(results, Part::Failover, row, Time).as_row(&title);
     }
     text
+}
+
+/// The published row in which detcd's anonymous memory is highest, relative to etcd's.
+fn worst_memory_row(results: &Results) -> (Part, &str) {
+    let ratio = |&(part, row): &(Part, &str)| {
+        let median = |server| results.median(part, row, AnonymousMemory, server);
+        median(Server::Detcd) / median(Server::Etcd)
+    };
+
+    let mut rows = Vec::new();
+    for part in [Part::Memory, Part::Kubernetes] {
+        rows.extend(results.rows(part, AnonymousMemory).into_iter().map(|row| (part, row)));
+    }
+    let worst = rows.into_iter().max_by(|left, right| ratio(left).total_cmp(&ratio(right)));
+    worst.expect("the pages are written only with results of every part")
 }

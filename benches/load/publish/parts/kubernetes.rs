@@ -5,6 +5,7 @@
 //! as checkpoints and detcd's scrub.
 
 use super::meter;
+use crate::client::schedule::open_loop;
 use crate::client::{Timestamps, connect_leader_first, key, kv, requests, schedule};
 use crate::publish::options::PublishOptions;
 use crate::publish::results::{Metric, Recorder};
@@ -181,20 +182,4 @@ impl Load {
     fn channel(&self, number: u64) -> &Channel {
         &self.channels[number as usize % self.channels.len()]
     }
-}
-
-/// Starts each call when it is due, and gathers the latencies that the calls return.
-async fn open_loop<F: Future<Output = Result<Duration>>>(
-    rate: u64,
-    duration: Duration,
-    call: impl Fn(u64, Instant) -> F,
-) -> Result<Sample> {
-    let calls = schedule::start(rate, duration).map(|(number, due)| call(number, due));
-    let mut latencies = calls.buffer_unordered(usize::MAX);
-
-    let mut sample = Sample::default();
-    while let Some(latency) = latencies.next().await {
-        sample.add_latency(latency?);
-    }
-    Ok(sample)
 }

@@ -7,3 +7,4 @@ pub(super) mod failover;
 pub(super) mod kubernetes;
 mod lower_bound;
 mod meter;
+pub(super) mod slow_disk;
