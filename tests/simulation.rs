@@ -6,21 +6,29 @@
 #[path = "simulation/real_clients.rs"]
 mod real_clients;
 
-use harness::Run;
 use harness::simulator::simulator;
-use std::io::{self, Write};
+use harness::{Run, test_run};
+use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::Output;
+use std::process::{Output, Stdio};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
-/// The subprocess inherits the terminal, so its progress is visible despite output capture.
+/// The simulator's progress is visible, because writing to `stdout` bypasses output capture.
 #[test]
 fn the_default_sweep_holds_all_guarantees() {
-    let status = simulator(root(), &["test"]).status().unwrap();
+    let mut sweep = simulator(root(), &["test"]).stdout(Stdio::piped()).spawn().unwrap();
+    for line in BufReader::new(sweep.stdout.take().unwrap()).lines() {
+        let line = line.unwrap();
+        writeln!(io::stdout(), "{line}").unwrap();
+        if let Some((_, seeds)) = line.split_once("every guarantee held in ") {
+            test_run::record_simulated(seeds.trim_end_matches([' ', '=']));
+        }
+    }
 
+    let status = sweep.wait().unwrap();
     assert!(status.success(), "simulation failed; the failing seeds are printed above");
 }
 
@@ -44,6 +52,10 @@ fn all_scenarios_pass() {
     // Show only the totals. Unlike `println!`, writing to `stdout` bypasses output capture.
     let totals = report.lines().find(|line| line.starts_with("test result: ")).unwrap();
     writeln!(io::stdout(), "scenarios:\n{totals}").unwrap();
+
+    // For example: "test result: ok. 244 passed; 0 failed".
+    let passed = totals.split_whitespace().nth(3).unwrap();
+    test_run::record_simulated(&format!("{passed} scenarios"));
 }
 
 /// Runs `from-recording` on the logs of a real etcd outage.

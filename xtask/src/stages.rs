@@ -28,6 +28,11 @@ pub(crate) const CI: &[Stage] = &[
     }),
     // The README's command, as a user types it.
     stage("tests", 75, |sh| Ok(cmd!(sh, "cargo test").env_remove("RUST_TEST_THREADS").run()?)),
+    stage("doctests", 10, |sh| {
+        let packages = ["--package=detcd-raft", "--package=detcd-client", "--package=harness"];
+        // The root package selects the features of `cargo test`, so that its build is reused.
+        Ok(cmd!(sh, "cargo test --doc --package=detcd {packages...}").run()?)
+    }),
     // The simulator's checks that rarely find a bug, and therefore are not part of `cargo test`.
     stage("simulation", 20, |sh| {
         cmd!(sh, "cargo sim known-outages").run()?;

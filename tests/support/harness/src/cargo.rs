@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::env;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
 
@@ -20,10 +20,7 @@ pub fn binary(name: &'static str) -> &'static str {
 
 /// Builds a binary into the target directory of the running test, and returns its path.
 fn build(name: &str) -> String {
-    let test = env::current_exe().unwrap();
-    // Cargo does not specify how deep a test is in TARGET/PROFILE, but keeps its lock file there.
-    let profile_dir = test.ancestors().find(|dir| dir.join(".cargo-build-lock").exists());
-    let profile_dir = profile_dir.expect("tests are below TARGET/PROFILE");
+    let profile_dir = profile_dir().expect("tests are below TARGET/PROFILE");
     let target_dir = profile_dir.parent().expect("tests are below TARGET/PROFILE");
     let profile = match profile_dir.file_name() {
         Some(dir_name) if dir_name != "debug" => dir_name,
@@ -38,6 +35,13 @@ fn build(name: &str) -> String {
     assert!(command.status().is_ok_and(|status| status.success()), "cannot build {name}");
 
     profile_dir.join(name).display().to_string()
+}
+
+/// The directory TARGET/PROFILE that holds the running test.
+pub(crate) fn profile_dir() -> Option<PathBuf> {
+    let test = env::current_exe().ok()?;
+    // Cargo does not specify how deep a test is in TARGET/PROFILE, but keeps its lock file there.
+    test.ancestors().find(|dir| dir.join(".cargo-build-lock").exists()).map(Path::to_path_buf)
 }
 
 /// Returns a cargo command without the variables that the outer cargo set for this test. Build

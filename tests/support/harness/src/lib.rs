@@ -45,6 +45,7 @@ pub mod metrics;
 pub mod pipes;
 pub mod simulator;
 pub mod terminal;
+pub mod test_run;
 pub mod transcript;
 pub mod usage;
 
