@@ -20,6 +20,8 @@ use tonic::Streaming;
 
 const ROUNDS: usize = 300;
 const HUGE_BYTES: usize = 700_000;
+const PAUSED_WATCHERS: usize = 100;
+const PAUSED_REPLAYS: usize = 16;
 
 const START_MEMBER: &str = "
 mount -t ext4 /dev/vda /mnt; mkdir /mnt/lower /mnt/upper /mnt/work /container
@@ -40,7 +42,8 @@ pub(crate) fn run() -> Result<()> {
     guest.run(START_MEMBER)?;
     guest.wait_for("grep -q 'ready to serve' /member.log")?;
 
-    let outcome = block_on(write_and_list(&guest.url(0)));
+    let url = guest.url(0);
+    let outcome = block_on(write_and_list(&url)).and_then(|()| block_on(pause_many(&url)));
     guest.expect("grep 'oom_kill ' /sys/fs/cgroup/member/memory.events", "oom_kill 0")?;
     outcome
 }
@@ -66,6 +69,36 @@ async fn write_and_list(url: &str) -> Result<()> {
     let list = pb::RangeRequest { key: "/tiny/".into(), range_end, ..Default::default() };
     let listed = kv.range(list).await?.into_inner().kvs.len();
     ensure!(listed == ROUNDS, "the list has {listed} keys");
+    Ok(())
+}
+
+/// Pauses so many watchers that their queues and unsent responses together would exceed the limit,
+/// although each stream stays within its own.
+async fn pause_many(url: &str) -> Result<()> {
+    let replay = pb::WatchCreateRequest {
+        key: "/huge".into(),
+        start_revision: 1,
+        prev_kv: true,
+        fragment: true,
+        ..Default::default()
+    };
+    let mut paused = Vec::new();
+    for _ in 0..PAUSED_REPLAYS {
+        paused.push(pause(url, replay.clone()).await?);
+    }
+
+    let mut kv = KvClient::new(connect(url).await?);
+    let huge = Bytes::from(vec![b'v'; HUGE_BYTES]);
+    for number in 0..PAUSED_WATCHERS {
+        let key = Bytes::from(format!("/own/{number:03}"));
+        let live = pb::WatchCreateRequest { key: key.clone(), ..Default::default() };
+        paused.push(pause(url, live).await?);
+
+        // The first value waits in the stream's output, and the second in its queue.
+        let put = pb::PutRequest { key, value: huge.clone(), ..Default::default() };
+        kv.put(put.clone()).await?;
+        kv.put(put).await?;
+    }
     Ok(())
 }
 
