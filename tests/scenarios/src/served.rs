@@ -2,8 +2,10 @@
 
 use sim_bridge::message::{ConnectionId, Destination, Event, Input, Output, Outside};
 use sim_bridge::setup::{Kind, Setup};
+use sim_check::history::Call;
 use sim_check::outcome::Outcome;
 use sim_machine::heap;
+use sim_machine::time::SECOND;
 use sim_report::isolation::isolated;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,6 +19,8 @@ const PUT: &str = r#"{"key":"YQ==","value":"Yg=="}"#;
 struct Script {
     requests: Vec<(u64, Destination, Vec<u8>)>,
     end_secs: u64,
+    /// Otherwise they are sent byte by byte, which is the hardest for the tap.
+    sends_whole_requests: bool,
     opened: usize,
     responses: BTreeMap<ConnectionId, String>,
 }
@@ -36,9 +40,10 @@ impl Outside for Script {
             let id = self.opened as ConnectionId;
             self.opened += 1;
             inputs.push(Input::Opened(id, *destination));
-            // The smallest pieces are the hardest for the tap.
-            inputs
-                .extend(bytes.iter().map(|byte| Input::Connection(id, Event::Bytes(vec![*byte]))));
+            let piece_bytes = if self.sends_whole_requests { bytes.len() } else { 1 };
+            for piece in bytes.chunks(piece_bytes) {
+                inputs.push(Input::Connection(id, Event::Bytes(piece.to_vec())));
+            }
         }
         if now.as_secs() >= self.end_secs {
             inputs.push(Input::End(None));
@@ -96,6 +101,50 @@ fn json_requests_and_open_watches_enter_the_history() {
     assert_eq!(Vec::from_iter(calls), expected);
     assert_eq!(history.streams[0].responses[1].1.events.len(), 1);
     assert!(remarks.is_empty(), "{remarks:?}");
+}
+
+/// Sends a put right after injecting `fault`, and returns the put as the history has it.
+fn put_under(fault: &str) -> Call {
+    let requests = vec![
+        (3, Destination::Control, post("/fault", fault)),
+        (4, MEMBER, post("/v3/kv/put", PUT)),
+    ];
+    let mut script =
+        Script { requests, end_secs: 8, sends_whole_requests: true, ..Script::default() };
+    let (outcome, _) = serve(IDLE, true, &mut script);
+    outcome.history.unwrap().calls.remove(0)
+}
+
+#[test]
+fn lost_response_is_not_recorded_as_a_success() {
+    let put = put_under(r#"{"fault":"lose-response","rpc":"any"}"#);
+
+    assert_eq!(put.error(), Some("the connection was reset before a response arrived"));
+}
+
+#[test]
+fn delayed_request_or_response_is_recorded_as_slow() {
+    for fault in ["delay-request", "delay-response"] {
+        let put = put_under(&format!(r#"{{"fault":"{fault}","rpc":"any","for_ms":2000}}"#));
+
+        let time = put.context.time();
+        assert_eq!(put.error(), None);
+        assert_eq!((time.end - time.start) / SECOND, 2, "{fault}");
+    }
+}
+
+#[test]
+fn canceled_request_is_not_recorded_as_a_timeout() {
+    // HEADERS for `POST /etcdserverpb.KV/Range`, an empty message, and RST_STREAM with CANCEL.
+    let bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\
+        \0\0\x2c\x01\x04\0\0\0\x01\x83\x86\x44\x16/etcdserverpb.KV/Range\x5f\x10application/grpc\
+        \0\0\x05\0\0\0\0\0\x01\0\0\0\0\0\
+        \0\0\x04\x03\0\0\0\0\x01\0\0\0\x08";
+    let requests = vec![(3, MEMBER, bytes.into())];
+
+    let (outcome, _) = serve(IDLE, true, &mut Script { requests, end_secs: 4, ..Script::default() });
+
+    assert_eq!(outcome.history.unwrap().calls[0].error(), Some("the client abandoned the request"));
 }
 
 #[test]

@@ -20,6 +20,23 @@ use tonic::{Code, Status};
 /// A message cannot be recorded, or bytes do not follow their protocol.
 pub(super) struct Undecodable;
 
+/// Why the history has no response to a request. The request may have taken effect in each case.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(super) enum Unanswered {
+    /// Only the client knows whether it has timed out, lost interest or been killed.
+    #[error("the client abandoned the request")]
+    Abandoned,
+    #[error("the member ended the stream without a response")]
+    StreamEnded,
+    #[error("the connection was reset before a response arrived")]
+    ConnectionReset,
+    #[error("the connection was closed before a response arrived")]
+    ConnectionClosed,
+    /// The client may have received one.
+    #[error("the response was not recorded")]
+    NotRecorded,
+}
+
 pub(super) struct RecordedRpc {
     caller: Arc<Caller>,
     member: usize,
@@ -131,6 +148,14 @@ impl RecordedRpc {
         }
     }
 
+    /// Ends the requests that have no response yet.
+    pub(super) fn abort(&mut self, reason: Unanswered) {
+        for call in &mut self.pending {
+            call.outcome = Err(Status::unknown(reason.to_string()));
+        }
+        self.pending.clear();
+    }
+
     fn received_watch_response(&mut self, mut response: WatchResponse) -> Result<(), Undecodable> {
         let mut called_at = 0;
         self.update_stream(|stream| called_at = stream.context.called_at);
@@ -186,6 +211,8 @@ impl Drop for RecordedRpc {
         if madsim::runtime::Handle::try_current().is_err() || std::thread::panicking() {
             return;
         }
+
+        self.abort(Unanswered::Abandoned);
 
         let mut context = None;
         self.update_stream(|stream| context = Some(stream.context.clone()));

@@ -356,11 +356,7 @@ struct Connection {
     is_reset: bool,
     discards_writes: bool,
     is_to_peer_port: bool,
-    /// Applied to the server's end when it is accepted.
-    tap: Option<AddTap>,
 }
-
-type AddTap = Box<dyn FnOnce(Box<dyn detcd_net::Socket>) -> Box<dyn detcd_net::Socket> + Send>;
 
 impl Connection {
     fn reset(&mut self) {
@@ -450,11 +446,6 @@ impl SimSocket {
     /// The index of the pipe that this end writes.
     fn outbound(&self) -> usize {
         1 - self.inbound
-    }
-
-    /// Wraps the server's end. Call it right after connecting, before the server can accept.
-    pub(crate) fn tap_server(&self, tap: AddTap) {
-        lock(&self.connection).tap = Some(tap);
     }
 
     /// Resets a new connection as a proxy would: the client can send its request before it learns
@@ -662,13 +653,9 @@ impl Listen for SimListener {
 
             let (tcp, from) = self.tcp.accept().await?;
             let connection = lock(&self.backlog).pop_front().expect("connection should be queued");
-            let tap = lock(&connection).tap.take();
             let socket = SimSocket::new(tcp, connection, TO_SERVER);
             let socket = intercepted(socket, from.ip());
-            let mut opened = Opened { socket, is_secure: false, names: None };
-            if let Some(tap) = tap {
-                opened.socket = tap(opened.socket);
-            }
+            let opened = Opened { socket, is_secure: false, names: None };
             let open = Box::new(|_| async { Ok(opened) }.boxed());
             Ok(Accepted { from: Some(from.ip()), may_have_tls: false, open })
         })

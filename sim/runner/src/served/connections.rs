@@ -10,7 +10,7 @@ use madsim::runtime::NodeHandle;
 use sim_bridge::message::{CHUNK_BYTES, ConnectionId, Destination, Event, Output, WINDOW_BYTES};
 use sim_bridge::setup::{Kind, Setup, instance_name};
 use sim_cluster::caller::Caller;
-use sim_cluster::caller::tap::Tap;
+use sim_cluster::caller::tap::{Tap, TappedConnection};
 use sim_cluster::members::cluster::Cluster;
 use sim_cluster::network::instances::Process;
 use sim_cluster::owned::AbortOnDrop;
@@ -98,7 +98,10 @@ impl Connections {
                 let (client, node) = self.instances[usize::from(instance)].clone();
                 let tap = self.tap.clone();
                 node.spawn(async move {
-                    pipe.carry(tap.connect(client, member.into()).await).await;
+                    match tap.connect(client, member.into()).await {
+                        Ok((socket, tapped)) => pipe.carry(socket, Some(&tapped)).await,
+                        Err(_) => pipe.outbox.push(Output::Connection(id, Event::Reset)),
+                    }
                     drop(open.lock().remove(&id));
                 })
             }
@@ -107,7 +110,7 @@ impl Connections {
                 let server = control::serve(self.cluster.clone(), self.faults.clone(), far);
                 drop(madsim::task::spawn_local(server));
                 tokio::spawn(async move {
-                    pipe.carry(Ok(near)).await;
+                    pipe.carry(near, None).await;
                     drop(open.lock().remove(&id));
                 })
             }
@@ -135,14 +138,26 @@ impl Connections {
 
 impl Pipe {
     /// Copies bytes in both directions until both have ended, or the connection fails.
-    async fn carry(self, socket: io::Result<impl AsyncRead + AsyncWrite>) {
+    async fn carry(self, socket: impl AsyncRead + AsyncWrite, tapped: Option<&TappedConnection>) {
         let Pipe { id, mut incoming, window, outbox } = self;
-        let emit = |event| outbox.push(Output::Connection(id, event));
-        let Ok(socket) = socket else { return emit(Event::Reset) };
+        let emit = |event: Event| {
+            if let Some(tapped) = tapped {
+                match &event {
+                    Event::Bytes(bytes) => tapped.received(bytes),
+                    Event::Shutdown => tapped.closed(),
+                    Event::Reset => tapped.reset(),
+                    Event::Acknowledged(_) => {}
+                }
+            }
+            outbox.push(Output::Connection(id, event));
+        };
         let (mut reader, mut writer) = tokio::io::split(socket);
 
         let inbound = async {
             while let Some(bytes) = incoming.recv().await {
+                if let Some(tapped) = tapped {
+                    tapped.sent(&bytes);
+                }
                 writer.write_all(&bytes).await?;
                 emit(Event::Acknowledged(bytes.len() as u32));
             }

@@ -1,7 +1,7 @@
 //! Splits the bodies of one HTTP request and its response into messages, in gRPC or in JSON.
 
 use super::source::{Side, Source};
-use crate::caller::recorded_rpc::{RecordedRpc, Undecodable, method_at};
+use crate::caller::recorded_rpc::{RecordedRpc, Unanswered, Undecodable, method_at};
 use crate::network::gateway::{PREFIX_BYTES, line_end, message_end, parse_response};
 use detcd_rpc::http::rpc_paths;
 use flate2::read::GzDecoder;
@@ -90,6 +90,13 @@ impl Exchange {
         }
     }
 
+    /// Stops recording, and ends the requests that have no response yet.
+    pub(super) fn abort(&mut self, reason: Unanswered) {
+        if let Some(mut rpc) = self.rpc.take() {
+            rpc.abort(reason);
+        }
+    }
+
     fn is_streamed(&self, side: Side) -> bool {
         match side {
             Side::Client => self.method.is_client_streaming(),
@@ -131,7 +138,7 @@ impl Exchange {
         };
 
         if recorded.is_err() {
-            self.rpc = None;
+            self.abort(Unanswered::NotRecorded);
             self.source.traffic.lock().undecoded += u64::from(side == Side::Member);
         }
     }

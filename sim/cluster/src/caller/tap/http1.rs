@@ -2,7 +2,7 @@
 
 use super::exchange::{Exchange, Headers};
 use super::source::{Side, Source};
-use crate::caller::recorded_rpc::Undecodable;
+use crate::caller::recorded_rpc::{Unanswered, Undecodable};
 use httparse::{EMPTY_HEADER, Header, Status};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -49,6 +49,12 @@ impl Http1 {
             self.next[side as usize] = next;
         }
         Ok(())
+    }
+
+    pub(super) fn abort(self, reason: Unanswered) {
+        for mut exchange in self.open.into_iter().filter_map(|request| request.exchange) {
+            exchange.abort(reason);
+        }
     }
 
     fn step(&mut self, side: Side, bytes: &[u8]) -> Step {
@@ -132,6 +138,9 @@ impl Http1 {
     fn end(&mut self, side: Side) {
         if let Some(exchange) = self.exchange(side) {
             exchange.end(side);
+            if side == Side::Member {
+                exchange.abort(Unanswered::StreamEnded);
+            }
         }
         if side == Side::Member {
             self.open.pop_front();

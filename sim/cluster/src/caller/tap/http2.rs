@@ -2,7 +2,7 @@
 
 use super::exchange::{Exchange, Headers};
 use super::source::{Side, Source};
-use crate::caller::recorded_rpc::Undecodable;
+use crate::caller::recorded_rpc::{Unanswered, Undecodable};
 use crate::network::frames::{
     self, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM,
 };
@@ -48,11 +48,20 @@ impl Http2 {
                     }
                 }
                 HEADERS | CONTINUATION => self.header_fragment(side, &frame)?,
-                RST_STREAM => drop(self.exchanges.remove(&frame.stream)),
+                RST_STREAM if side == Side::Client => {
+                    self.close(frame.stream, Unanswered::Abandoned)
+                }
+                RST_STREAM => self.close(frame.stream, Unanswered::StreamEnded),
                 _ => {}
             }
         }
         Ok(())
+    }
+
+    pub(super) fn abort(self, reason: Unanswered) {
+        for mut exchange in self.exchanges.into_values() {
+            exchange.abort(reason);
+        }
     }
 
     fn header_fragment(&mut self, side: Side, frame: &Frame) -> Result<(), Undecodable> {
@@ -91,7 +100,13 @@ impl Http2 {
             exchange.end(side);
         }
         if side == Side::Member {
-            self.exchanges.remove(&stream);
+            self.close(stream, Unanswered::StreamEnded);
+        }
+    }
+
+    fn close(&mut self, stream: u32, reason: Unanswered) {
+        if let Some(mut exchange) = self.exchanges.remove(&stream) {
+            exchange.abort(reason);
         }
     }
 }

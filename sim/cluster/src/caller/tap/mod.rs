@@ -1,18 +1,19 @@
 //! Records the requests of clients that bring their own protocol stack, such as a Go program.
 //!
-//! The tap sits on the member's end of a connection, and decodes a copy of the bytes that the
-//! member reads and writes. It never changes or delays them.
+//! The tap decodes a copy of the bytes where they enter and leave the simulation. The history thus
+//! has the client's view: a response that a fault delays or loses is recorded as late or missing.
 //!
 //! ```text
-//! socket --> http1 or http2 --> exchange (gRPC or JSON messages) --> recorded_rpc
+//! connection --> http1 or http2 --> exchange (gRPC or JSON messages) --> recorded_rpc
 //! ```
 
+mod connection;
 mod exchange;
 mod http1;
 mod http2;
-mod socket;
 mod source;
 
+pub use connection::TappedConnection;
 pub use source::Traffic;
 
 use super::Caller;
@@ -20,7 +21,6 @@ use crate::members::cluster::Cluster;
 use crate::network::addresses::client_address;
 use crate::network::sockets::SimSocket;
 use detcd_env::locks::Mutex;
-use socket::TappedSocket;
 use source::Source;
 use std::io;
 use std::sync::Arc;
@@ -43,6 +43,7 @@ impl Tap {
     }
 
     /// Connects from the current node to a member's client port, as the client with this number.
+    /// The caller must show the tapped connection all bytes that pass the socket.
     ///
     /// # Errors
     /// Fails with `ConnectionRefused` if the member does not listen.
@@ -50,11 +51,10 @@ impl Tap {
         &self,
         client: u64,
         member: usize,
-    ) -> io::Result<impl AsyncRead + AsyncWrite + use<>> {
+    ) -> io::Result<(impl AsyncRead + AsyncWrite + use<>, TappedConnection)> {
         let socket = SimSocket::connect(client_address(member)).await?;
         let caller = Arc::new(Caller::numbered(&self.cluster, client));
         let source = Arc::new(Source { caller, member, traffic: self.traffic.clone() });
-        socket.tap_server(Box::new(|accepted| Box::new(TappedSocket::new(accepted, source))));
-        Ok(socket)
+        Ok((socket, TappedConnection::new(source)))
     }
 }

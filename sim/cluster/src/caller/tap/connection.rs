@@ -1,18 +1,17 @@
-//! The member's end of a tapped connection.
+//! Follows one connection, in whichever protocol its client speaks.
 
 use super::http1::Http1;
 use super::http2::Http2;
 use super::source::{Side, Source};
-use detcd_net::Socket;
+use crate::caller::recorded_rpc::Unanswered;
+use detcd_env::locks::Mutex;
 use detcd_net::http2::PREFACE;
-use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-pub(super) struct TappedSocket {
-    socket: Box<dyn Socket>,
+/// Records the RPCs of one connection from its bytes. Dropping it ends those that are still open.
+pub struct TappedConnection(Mutex<Decoder>);
+
+struct Decoder {
     source: Arc<Source>,
     protocol: Protocol,
     /// For each side, the bytes that do not form a complete item yet.
@@ -26,18 +25,46 @@ enum Protocol {
     Ignored,
 }
 
-impl TappedSocket {
-    pub(super) fn new(socket: Box<dyn Socket>, source: Arc<Source>) -> TappedSocket {
-        TappedSocket { socket, source, protocol: Protocol::Unknown, buffers: Default::default() }
+impl TappedConnection {
+    pub(super) fn new(source: Arc<Source>) -> TappedConnection {
+        let decoder = Decoder { source, protocol: Protocol::Unknown, buffers: Default::default() };
+        TappedConnection(Mutex::new(decoder))
     }
 
+    /// The client has sent these bytes.
+    pub fn sent(&self, bytes: &[u8]) {
+        self.0.lock().observe(Side::Client, bytes);
+    }
+
+    /// These bytes have reached the client.
+    pub fn received(&self, bytes: &[u8]) {
+        self.0.lock().observe(Side::Member, bytes);
+    }
+
+    /// The client has received a reset.
+    pub fn reset(&self) {
+        self.0.lock().stop(Unanswered::ConnectionReset);
+    }
+
+    /// No more bytes will reach the client.
+    pub fn closed(&self) {
+        self.0.lock().stop(Unanswered::ConnectionClosed);
+    }
+}
+
+impl Drop for TappedConnection {
+    fn drop(&mut self) {
+        self.closed();
+    }
+}
+
+impl Decoder {
     fn observe(&mut self, side: Side, bytes: &[u8]) {
         // Nothing would read a longer history.
         if self.source.caller.event_log().lock().is_checked {
-            self.protocol = Protocol::Ignored;
+            self.stop(Unanswered::NotRecorded);
         }
         if matches!(self.protocol, Protocol::Ignored) {
-            self.buffers = Default::default();
             return;
         }
 
@@ -65,42 +92,17 @@ impl TappedSocket {
 
         if decoded.is_err() {
             self.source.traffic.lock().undecoded += 1;
-            self.protocol = Protocol::Ignored;
+            self.stop(Unanswered::NotRecorded);
         }
     }
-}
 
-impl Socket for TappedSocket {}
-
-impl AsyncRead for TappedSocket {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let start = buffer.filled().len();
-        ready!(Pin::new(&mut self.socket).poll_read(cx, buffer))?;
-        self.observe(Side::Client, &buffer.filled()[start..]);
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for TappedSocket {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let written = ready!(Pin::new(&mut self.socket).poll_write(cx, bytes))?;
-        self.observe(Side::Member, &bytes[..written]);
-        Poll::Ready(Ok(written))
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_shutdown(cx)
+    /// Ends the open RPCs, and ignores all further bytes.
+    fn stop(&mut self, reason: Unanswered) {
+        self.buffers = Default::default();
+        match std::mem::replace(&mut self.protocol, Protocol::Ignored) {
+            Protocol::Http1(http1) => http1.abort(reason),
+            Protocol::Http2(http2) => http2.abort(reason),
+            Protocol::Unknown | Protocol::Ignored => {}
+        }
     }
 }
