@@ -100,6 +100,7 @@ fn json_requests_and_open_watches_enter_the_history() {
         [("Put", None), ("Range", None), ("Put", Some("etcdserver: key is not provided"))];
     assert_eq!(Vec::from_iter(calls), expected);
     assert_eq!(history.streams[0].responses[1].1.events.len(), 1);
+    assert_eq!(outcome.record.unwrap().watches[0].description, "a");
     assert!(remarks.is_empty(), "{remarks:?}");
 }
 

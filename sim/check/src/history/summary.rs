@@ -2,8 +2,8 @@
 
 use super::Call;
 use super::calls::Response;
-use detcd_proto::etcdserverpb::WatchResponse;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_proto::mvccpb::Event;
 use detcd_proto::mvccpb::event::EventType;
 use kv_model::summary::{key, write_lease, write_range};
@@ -36,15 +36,19 @@ impl Display for Call {
 /// Describes a request on a watch stream.
 pub fn watch_request(request: &RequestUnion) -> String {
     match request {
-        RequestUnion::CreateRequest(create) => {
-            let keys = std::fmt::from_fn(|f| write_range(f, &create.key, &create.range_end));
-            match create.start_revision {
-                0 => format!("Watch{keys}"),
-                revision => format!("Watch{keys} from revision {revision}"),
-            }
-        }
+        RequestUnion::CreateRequest(create) => format!("Watch {}", watched(create)),
         RequestUnion::CancelRequest(cancel) => format!("Watch: cancel watcher {}", cancel.watch_id),
         RequestUnion::ProgressRequest(_) => "Watch: request progress".to_string(),
+    }
+}
+
+/// Describes what a watcher asks for, such as `a/ to a0 from revision 7`.
+pub fn watched(create: &WatchCreateRequest) -> String {
+    let keys = std::fmt::from_fn(|f| write_range(f, &create.key, &create.range_end)).to_string();
+    let keys = keys.strip_prefix(' ').unwrap_or(&keys);
+    match create.start_revision {
+        0 => keys.to_string(),
+        revision => format!("{keys} from revision {revision}"),
     }
 }
 

@@ -7,7 +7,7 @@ use detcd_timeline::record::{Call, CallOutcome, GuaranteeViolation, Record, Watc
 use sim_check::guarantee::Violation;
 use sim_check::history::calls::Request;
 use sim_check::history::rejections::{has_no_effect, rejection};
-use sim_check::history::{self, Context, Stream};
+use sim_check::history::{self, Context, Stream, summary};
 use sim_machine::time::{MILLISECOND, Nanos};
 use sim_plan::Plan;
 use std::collections::BTreeMap;
@@ -46,7 +46,7 @@ pub fn record(
 
     let options = &plan.options;
     let timing = format!("{} ms, {} ms", options.heartbeat_ms, options.election_ms);
-    let faults = if plan.is_scripted {
+    let faults = if plan.is_scripted || plan.is_endless {
         event_log.totals.faults as usize
     } else {
         plan.first_actions().len()
@@ -135,15 +135,6 @@ fn separate_concurrent_calls(calls: &mut [Call]) {
 /// The messages of one watch stream, with their times. An open stream lasts until `end`.
 fn watch(event_log: &EventLog, stream: &Stream, end: Nanos) -> Watch {
     let Context { client, member, called_at, returned_at, .. } = stream.context;
-    let description = match stream.requests.first() {
-        Some((_, RequestUnion::CreateRequest(create))) => {
-            format!(
-                "{:?}..{:?} from revision {}",
-                create.key, create.range_end, create.start_revision
-            )
-        }
-        _ => String::new(),
-    };
     // The stream of a user's client has no last log index until it ends.
     let is_open = stream.context.window.last == u64::MAX;
     Watch {
@@ -159,6 +150,19 @@ fn watch(event_log: &EventLog, stream: &Stream, end: Nanos) -> Watch {
             .iter()
             .map(|(at, response)| (*at, response.events.len()))
             .collect(),
-        description,
+        description: describe_watchers(stream),
+    }
+}
+
+/// Describes the first watcher of a stream, and counts the others.
+fn describe_watchers(stream: &Stream) -> String {
+    let mut creates = stream.requests.iter().filter_map(|(_, request)| match request {
+        RequestUnion::CreateRequest(create) => Some(create),
+        RequestUnion::CancelRequest(_) | RequestUnion::ProgressRequest(_) => None,
+    });
+    let Some(first) = creates.next() else { return "nothing".to_string() };
+    match creates.count() {
+        0 => summary::watched(first),
+        others => format!("{} (and {others} more)", summary::watched(first)),
     }
 }
