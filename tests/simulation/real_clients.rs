@@ -79,8 +79,15 @@ fn failed_seed_names_its_reason_its_files_and_a_command_that_repeats_it() {
         assert!(output.stdout.contains(&repeat) && !output.stdout.contains("cargo"), "{output}");
         let saved = |name| fs::read_to_string(dir.join("target/exec").join(name)).unwrap();
         assert!(saved("seed-0.log").starts_with("http://127.0.0.1:"));
-        assert!(saved("seed-0.html").contains(reason));
+        let page = saved("seed-0.html");
+        assert!(page.contains(reason) && page.contains("<h1>Seed 0: sh -c 'echo"));
+        assert!(page.contains(&format!(">{}</pre>", saved("seed-0.log"))));
     }
+
+    installed(&dir, &["exec", "--seeds=1", "--", "seq", "1000000"]).run();
+    let page = fs::read_to_string(dir.join("target/exec/seed-0.html")).unwrap();
+    assert!(page.contains("\n1000000\n</pre>") && !page.contains("\n900000\n"));
+    assert!(page.contains("bytes are only in target/exec/seed-0.log"));
     fs::remove_dir_all(dir).unwrap();
 }
 

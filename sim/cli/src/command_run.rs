@@ -2,6 +2,7 @@
 
 use crate::served::{self, ClusterSettings, Replay, Served};
 use anyhow::{Context, Result};
+use detcd_env::escape::shell_word;
 use detcd_env::locks::Mutex;
 use sim_bridge::command::{Copy, Groups};
 use sim_bridge::pace::Lag;
@@ -11,11 +12,12 @@ use sim_bridge::tape::create_private;
 use sim_check::guarantee::{Guarantee, Violation};
 use sim_check::outcome::Outcome;
 use sim_plan::Plan;
-use sim_report::trace_options::TraceOptions;
+use sim_report::page;
 use std::collections::BTreeMap;
 use std::env;
-use std::fs::{self, DirBuilder, Permissions};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -26,6 +28,9 @@ const PASSED_DIR: &str = "target/exec/passed";
 const REASON_CHARS_MAX: usize = 180;
 /// The number of seeds whose remarks are printed.
 const REMARKS_MAX: usize = 5;
+const TITLE_CHARS_MAX: usize = 100;
+/// A page shows this much of the end of the command's output.
+const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 
 pub(crate) struct CommandRun {
     words: Vec<String>,
@@ -112,7 +117,9 @@ impl CommandRun {
             fs::create_dir_all(dir).context(dir)?;
             fs::copy(&log, saved_log).context(dir)?;
             fs::copy(&tape, saved_tape).context(dir)?;
-            remarks.extend(write_timeline(saved_tape, page).err().map(|it| format!("{it:#}")));
+            if let Err(error) = self.write_timeline(seed, saved_tape, saved_log, page) {
+                remarks.push(format!("{error:#}"));
+            }
             paths = format!("\n  output: {}\n  timeline: {}", saved_log.display(), page.display());
         }
         fs::remove_file(&log)?;
@@ -132,6 +139,21 @@ impl CommandRun {
             self.remarks.lock().insert(seed, remarks.join("; "));
         }
         Ok(outcome)
+    }
+
+    /// Replays the tape, and never the command, whose timing would differ.
+    fn write_timeline(&self, seed: u64, tape: &Path, log: &Path, path: &Path) -> Result<()> {
+        // The page of an earlier run would be mistaken for this one's.
+        _ = fs::remove_file(path);
+        let mut replay = Replay::run(tape)?;
+        let mut record = replay.outcome.record.take().context("the replay left no timeline")?;
+        let command = Vec::from_iter(self.words.iter().map(|word| shell_word(word))).join(" ");
+        record.title = format!("Seed {seed}: {command}").chars().take(TITLE_CHARS_MAX).collect();
+
+        let html = page::with_output(&record, &replay.outcome, &output_tail(log)?);
+        // Like the tape, the page shows stored values.
+        create_private(path)?.write_all(html.as_bytes())?;
+        replay.fidelity().map(drop)
     }
 
     fn command(&self, seed: u64, ports: &Ports, log: &Path) -> Result<Command> {
@@ -154,13 +176,20 @@ fn file(dir: &Path, seed: u64, extension: &str) -> PathBuf {
     dir.join(format!("seed-{seed}.{extension}"))
 }
 
-/// Replays the tape, and never the command, whose timing would differ.
-fn write_timeline(tape: &Path, page: &Path) -> Result<()> {
-    // The page of an earlier run would be mistaken for this one's.
-    _ = fs::remove_file(page);
-    let replay = Replay::run(tape)?;
-    replay.incident.render(&replay.outcome, page.to_str(), &TraceOptions::default())?;
-    // Like the tape, it shows stored values.
-    fs::set_permissions(page, Permissions::from_mode(0o600))?;
-    replay.fidelity().map(drop)
+/// The end of the command's output.
+fn output_tail(log: &Path) -> io::Result<String> {
+    let mut file = File::open(log)?;
+    let omitted = file.metadata()?.len().saturating_sub(OUTPUT_BYTES_MAX);
+    file.seek(SeekFrom::Start(omitted))?;
+    let mut bytes = Vec::new();
+    file.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes)?;
+
+    let text = String::from_utf8_lossy(&bytes);
+    Ok(if omitted > 0 {
+        format!("[the first {omitted} bytes are only in {}]\n{text}", log.display())
+    } else if text.is_empty() {
+        "[no output]".to_string()
+    } else {
+        text.into_owned()
+    })
 }

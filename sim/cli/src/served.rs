@@ -113,7 +113,10 @@ impl Replay {
         let name = || path.display().to_string();
         let (setup, mut player) = Player::open(path).with_context(name)?;
         let plan = setup.plan().with_context(name)?;
-        let (outcome, remarks) = simulate(&setup, &plan, true, &mut player);
+        let (mut outcome, remarks) = simulate(&setup, &plan, true, &mut player);
+        if let Some(record) = &mut outcome.record {
+            record.title = format!("Replay of {}", printable(&name()));
+        }
 
         let mut incident = Incident::of_seed(plan);
         incident.name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
