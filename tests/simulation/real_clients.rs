@@ -10,7 +10,7 @@ use std::io::{BufRead, BufReader, ErrorKind};
 use std::net::TcpStream;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -108,19 +108,66 @@ fn passing_run_keeps_the_files_of_a_failure() {
 }
 
 #[test]
-fn interrupted_exec_ends_the_processes_of_its_command() {
+fn serve_survives_closed_outputs_and_completes_its_tape_on_hangup() {
     let dir = install();
-    let script = "mkfifo alive; sleep 60 > alive & wait";
-    let mut exec = installed(&dir, &["exec", "--seeds=1", "--", "sh", "-c", script]);
-    let mut exec = exec.stdout(Stdio::null()).spawn().unwrap();
+    let mut serve = installed(&dir, &["serve", "--free-ports", "--tape=run.tape"]);
+    let mut serve = serve.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let ready = BufReader::new(serve.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    drop(serve.stderr.take());
+
+    // The fault is narrated on the closed pipe before its request is answered.
+    let kill = r#"{"fault":"kill","target":"m0","down_ms":1}"#;
+    let injected = Request::post(url(&ready, "control"), "/fault").body(kill).send();
+    signal(serve.id(), "-HUP");
+
+    let status = serve.wait().unwrap();
+    assert!(status.success() && injected.is_ok(), "{status}");
+    let replay = installed(&dir, &["replay", "run.tape"]).run_ok();
+    assert!(replay.contains("The replay is identical"), "{replay}");
+    fs::remove_dir_all(dir).unwrap();
+}
+
+/// Runs `exec` until `end` makes it die of `expected`, and checks that its command's child is gone.
+/// Seed 1 fails as soon as the file `fail` exists.
+fn assert_exec_cleans_up(expected: i32, end: impl FnOnce(&mut Child, &Path)) {
+    let dir = install();
+    let script = "if [ $DETCD_SIM_SEED = 0 ]; then mkfifo alive; sleep 60 > alive & wait
+        else until [ -e fail ]; do sleep 0.1; done; fi";
+    let mut exec = installed(&dir, &["exec", "--seeds=2", "--jobs=2", "--", "sh", "-c", script]);
+    let mut exec = exec.stdout(Stdio::piped()).spawn().unwrap();
     eventually(TIMEOUT, "the command starts", || dir.join("alive").exists());
     let alive = fs::File::open(dir.join("alive")).unwrap();
 
     let began = std::time::Instant::now();
-    signal(exec.id(), "-INT");
+    end(&mut exec, &dir);
 
-    assert_eq!(exec.wait().unwrap().signal(), Some(libc::SIGINT));
+    assert_eq!(exec.wait().unwrap().signal(), Some(expected));
     assert_eq!(std::io::read_to_string(alive).unwrap(), "");
     assert!(began.elapsed() < TIMEOUT / 2, "the command's child has survived");
+    fs::remove_dir_all(dir).unwrap();
+}
+
+#[test]
+fn interrupted_exec_ends_the_processes_of_its_command() {
+    assert_exec_cleans_up(libc::SIGINT, |exec, _| signal(exec.id(), "-INT"));
+    assert_exec_cleans_up(libc::SIGHUP, |exec, _| signal(exec.id(), "-HUP"));
+}
+
+#[test]
+fn exec_with_a_closed_output_ends_the_processes_of_its_command() {
+    assert_exec_cleans_up(libc::SIGPIPE, |exec, dir| {
+        drop(exec.stdout.take());
+        fs::write(dir.join("fail"), "").unwrap();
+    });
+}
+
+#[test]
+fn empty_tape_is_not_replayed_as_a_plan() {
+    let dir = install();
+    fs::write(dir.join("run.tape"), "").unwrap();
+
+    let output = installed(&dir, &["replay", "run.tape"]).run();
+
+    assert!(!output.status.success() && output.stderr.contains("empty or damaged"), "{output}");
     fs::remove_dir_all(dir).unwrap();
 }

@@ -18,6 +18,7 @@ mod run;
 mod scenario;
 mod score;
 mod served;
+mod signals;
 mod sweep;
 mod test_seeds;
 mod trace_checks;

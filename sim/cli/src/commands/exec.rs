@@ -3,6 +3,7 @@
 use super::cluster_args::ClusterArgs;
 use crate::command_run::{CommandRun, OUTPUT_DIR};
 use crate::incident::program;
+use crate::signals::is_hangup_ignored;
 use crate::sweep::VERSION;
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -12,6 +13,7 @@ use sim_check::outcome::Totals;
 use sim_plan::service_faults::Choice;
 use sim_report::sweep::{DeferredSignals, Origin, Shard, Subject, Sweep};
 use std::env;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,8 +96,10 @@ pub(super) fn execute(args: ExecArgs) -> Result<()> {
         ..Sweep::new(args.seed.unwrap_or(args.first), Some(count), args.jobs, subject)
     };
 
-    // The copies are in process groups of their own, which a closed terminal does not reach.
+    // The copies are in process groups of their own, and would outlive this process if a closed
+    // terminal or pipe ended it immediately.
     let signals = DeferredSignals::new();
+    signals.include(libc::SIGPIPE);
     if !is_hangup_ignored() {
         signals.include(libc::SIGHUP);
     }
@@ -106,30 +110,20 @@ pub(super) fn execute(args: ExecArgs) -> Result<()> {
     let Totals { faults, operations, .. } = report.totals;
     let mut details = sweep.remarks(&report, signals.is_pending());
     details.push(format!("faults: {faults}, requests: {operations}"));
-    print!("{}{}", report.list_failures(), report.verdict(&details));
+    let mut text = report.list_failures() + &report.verdict(&details);
     for remark in remarks {
-        println!("note: {}", printable_lines(&remark));
+        text += &format!("note: {}\n", printable_lines(&remark));
     }
     if report.check().is_err() {
-        println!(
+        text += &format!(
             "A seed repeats its faults, but not your command's timing. `{} replay \
-             {OUTPUT_DIR}/seed-N.tape` repeats the cluster's side exactly.",
+             {OUTPUT_DIR}/seed-N.tape` repeats the cluster's side exactly.\n",
             program()
         );
     }
+    let _best_effort = io::stdout().write_all(text.as_bytes());
     drop(signals);
     report.check()
-}
-
-/// Whether this process was started under `nohup`.
-#[expect(unsafe_code, reason = "there is no safe way to query a signal's action")]
-fn is_hangup_ignored() -> bool {
-    // SAFETY: all zeros are a valid `sigaction`, and the call only writes to it.
-    unsafe {
-        let mut action: libc::sigaction = std::mem::zeroed();
-        libc::sigaction(libc::SIGHUP, std::ptr::null(), &raw mut action);
-        action.sa_sigaction == libc::SIG_IGN
-    }
 }
 
 /// The arguments that, together with a seed, repeat a run.

@@ -22,6 +22,7 @@ use detcd_env::escape::printable;
 use plan_args::{PlanArgs, Seed};
 use sim_report::trace_options::TraceOptions;
 use source::Source;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -143,7 +144,7 @@ pub(crate) fn main() -> ExitCode {
         Err(error) => {
             // A parse error quotes the offending line of the file.
             for line in format!("{error:#}").lines() {
-                eprintln!("{}", printable(line));
+                let _best_effort = writeln!(io::stderr(), "{}", printable(line));
             }
             ExitCode::FAILURE
         }

@@ -4,16 +4,17 @@
 use super::cluster_args::ClusterArgs;
 use crate::incident::{Incident, program};
 use crate::served::{self, Served};
+use crate::signals::is_hangup_ignored;
 use crate::sweep::verdict;
 use anyhow::{Result, anyhow, ensure};
 use clap::Args;
 use detcd_env::escape::{printable, printable_lines, shell_word};
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGPIPE, SIGTERM};
 use sim_bridge::live::User;
 use sim_bridge::message::Input;
 use sim_bridge::ports::{Numbers, Ports};
 use sim_bridge::setup::Kind;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -59,12 +60,21 @@ pub(super) fn execute(args: ServeArgs) -> Result<()> {
 
     let requests = outcome.totals.operations;
     let seconds = outcome.totals.simulated_ms / 1000;
-    eprintln!("\n{requests} requests in {seconds} s: {}", printable_lines(&verdict(&outcome)));
-    for remark in remarks.into_iter().chain(lag.is_notable().then(|| lag.to_string())) {
-        eprintln!("note: {remark}");
+    report(&format!("\n{requests} requests in {seconds} s: {}", verdict(&outcome)));
+    for remark in remarks {
+        report(&format!("note: {remark}"));
     }
-    eprintln!("timeline: {} replay {}", program(), shell_word(&tape_path.to_string_lossy()));
+    if lag.is_notable() {
+        report(&format!("note: {lag}"));
+    }
+    report(&format!("timeline: {} replay {}", program(), shell_word(&tape_path.to_string_lossy())));
     Ok(outcome.check()?)
+}
+
+/// Prints to standard error. A script may close that once it has the endpoints, and still needs the
+/// cluster.
+fn report(text: &str) {
+    let _best_effort = writeln!(io::stderr(), "{}", printable_lines(text));
 }
 
 fn kind(args: &ServeArgs) -> Result<Kind> {
@@ -90,6 +100,11 @@ impl Terminal {
         for signal in [SIGINT, SIGTERM] {
             signal_hook::flag::register(signal, is_interrupted.clone())?;
         }
+        if !is_hangup_ignored() {
+            signal_hook::flag::register(SIGHUP, is_interrupted.clone())?;
+        }
+        // With any handler, a write to a closed pipe fails instead of ending the process.
+        signal_hook::flag::register(SIGPIPE, Arc::default())?;
 
         let control = ports.control_url();
         let sets = Vec::from_iter((0..instances).map(|instance| ports.endpoints(instance)));
@@ -112,12 +127,12 @@ impl Terminal {
 
 impl User for Terminal {
     fn ready(&mut self) {
-        println!("{}", self.json);
-        eprintln!("{}", self.greeting);
+        let _best_effort = writeln!(io::stdout(), "{}", self.json);
+        report(&self.greeting);
     }
 
     fn narrate(&mut self, line: &str) {
-        eprintln!("{}", printable(line));
+        report(&printable(line));
     }
 
     fn end(&mut self) -> Option<Input> {

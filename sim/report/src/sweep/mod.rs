@@ -27,6 +27,7 @@ use report::count_seeds;
 use report_file::ReportFile;
 use sim_check::outcome::Outcome;
 use std::collections::BTreeSet;
+use std::io::{self, Write};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -73,7 +74,9 @@ impl Sweep<'static> {
     pub fn run(&self, is_interrupted: &dyn Fn() -> bool) -> Result<Report> {
         let spawn = |work| thread::Builder::new().spawn(work).expect("failed to spawn a thread");
         let mut workers = Vec::new();
-        let report = self.run_on(&mut |work| workers.push(spawn(work)), is_interrupted)?;
+        // `println!` would panic if the output is closed, and skip the caller's cleanup.
+        let print = |line: &str| drop(writeln!(io::stdout(), "{line}"));
+        let report = self.run_on(&mut |work| workers.push(spawn(work)), &print, is_interrupted)?;
         if !is_interrupted() {
             for worker in workers {
                 worker.join().expect("worker panicked");
@@ -100,15 +103,18 @@ impl<'a> Sweep<'a> {
 
     /// Like [`run`](Sweep::run), for a subject that borrows, and so cannot be abandoned.
     pub fn run_to_end(&self) -> Result<Report> {
-        thread::scope(|scope| self.run_on(&mut |work| drop(scope.spawn(work)), &|| false))
+        // `cargo test` captures only the output of this macro.
+        let print = |line: &str| println!("{line}");
+        thread::scope(|scope| self.run_on(&mut |work| drop(scope.spawn(work)), &print, &|| false))
     }
 
     fn run_on(
         &self,
         spawn: &mut dyn FnMut(Worker<'a>),
+        print: &dyn Fn(&str),
         is_interrupted: &dyn Fn() -> bool,
     ) -> Result<Report> {
-        let (mut file, mut report) = self.resume()?;
+        let (mut file, mut report) = self.resume(print)?;
         let mut progress = Progress::new(self.remaining(&report), self.time);
         progress.test_name.clone_from(&self.test_name);
         let records = self.start_workers(&report, spawn);
@@ -132,9 +138,9 @@ impl<'a> Sweep<'a> {
                 Some(violation) if self.test_name.is_some() => {
                     let text = violation.to_string();
                     let text = printable(text.lines().next().unwrap_or_default());
-                    progress.println(&format!("seed {seed} failed: {text}"));
+                    progress.suspend(|| print(&format!("seed {seed} failed: {text}")));
                 }
-                Some(_) => progress.println(&report.failure(seed)),
+                Some(_) => progress.suspend(|| print(&report.failure(seed))),
                 None => {}
             }
         }
@@ -165,14 +171,14 @@ impl<'a> Sweep<'a> {
     }
 
     /// Opens the report file, if there is one, and prints the failures that it has.
-    fn resume(&self) -> Result<(Option<ReportFile>, Report)> {
+    fn resume(&self, print: &dyn Fn(&str)) -> Result<(Option<ReportFile>, Report)> {
         let origin = self.subject.origin.clone();
         let Some(path) = &self.report_file else { return Ok((None, Report::new(origin))) };
 
         let (file, report) = ReportFile::open(path, origin.with_checksum()?)?;
         if !report.seeds.is_empty() {
-            println!("resuming: the report has {}", count_seeds(report.seeds.len() as u64));
-            print!("{}", report.list_failures());
+            print(&format!("resuming: the report has {}", count_seeds(report.seeds.len() as u64)));
+            report.list_failures().lines().for_each(print);
         }
         Ok((Some(file), report))
     }

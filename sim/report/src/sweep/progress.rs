@@ -53,9 +53,9 @@ impl Progress {
         self.began.elapsed()
     }
 
-    /// Prints a line to standard output, above the bar.
-    pub(super) fn println(&self, line: &str) {
-        self.bar.suspend(|| println!("{line}"));
+    /// Hides the bar while `print` writes the lines above it.
+    pub(super) fn suspend(&self, print: impl FnOnce()) {
+        self.bar.suspend(print);
     }
 
     pub(super) fn show(&mut self, report: &Report) {
