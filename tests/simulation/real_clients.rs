@@ -171,3 +171,19 @@ fn empty_tape_is_not_replayed_as_a_plan() {
     assert!(!output.status.success() && output.stderr.contains("empty or damaged"), "{output}");
     fs::remove_dir_all(dir).unwrap();
 }
+
+#[test]
+fn command_that_cannot_be_executed_fails_before_any_seed() {
+    let dir = install();
+    fs::write(dir.join("script"), "").unwrap();
+
+    for (program, error) in [
+        ("./script", "./script is not executable"),
+        ("./", "./ is a directory"),
+        ("./missing", "command not found"),
+    ] {
+        let output = installed(&dir, &["exec", "--seeds=1", "--", program]).run();
+        assert!(output.stderr.contains(error) && output.stdout.is_empty(), "{output}");
+    }
+    fs::remove_dir_all(dir).unwrap();
+}

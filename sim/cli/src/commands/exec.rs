@@ -5,7 +5,7 @@ use crate::command_run::{CommandRun, OUTPUT_DIR};
 use crate::incident::program;
 use crate::signals::is_hangup_ignored;
 use crate::sweep::VERSION;
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::Args;
 use detcd_env::escape::{printable_lines, shell_word};
 use sim_bridge::setup::{Kind, fault_targets};
@@ -14,6 +14,7 @@ use sim_plan::service_faults::Choice;
 use sim_report::sweep::{DeferredSignals, Origin, Shard, Subject, Sweep};
 use std::env;
 use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,7 +68,7 @@ pub(super) fn execute(args: ExecArgs) -> Result<()> {
         is_possible,
         "`--faults {choice}` selects no fault that `exec --members {members}` can inject"
     );
-    ensure!(exists(&args.command[0]), "command not found: {}", args.command[0]);
+    check_program(&args.command[0])?;
 
     let faults = if args.no_faults { None } else { Some(choice.to_string()) };
     let run = Arc::new(CommandRun::new(
@@ -144,11 +145,25 @@ fn filters(args: &ExecArgs) -> String {
     words.join(" ")
 }
 
-/// Whether there is such a program, so that a typo fails once and not in every seed.
-fn exists(program: &str) -> bool {
-    if program.contains('/') {
-        return Path::new(program).is_file();
+/// Fails unless `program` can be executed, so that a typo fails once and not in every seed.
+fn check_program(program: &str) -> Result<()> {
+    let mut candidates = vec![PathBuf::from(program)];
+    if !program.contains('/') {
+        // Without the variable, the C library searches directories of its own.
+        let Some(path) = env::var_os("PATH") else { return Ok(()) };
+        candidates = env::split_paths(&path).map(|dir| dir.join(program)).collect();
     }
-    env::var_os("PATH")
-        .is_none_or(|path| env::split_paths(&path).any(|it| it.join(program).is_file()))
+    if candidates.iter().any(|path| is_executable(path)) {
+        return Ok(());
+    }
+
+    match candidates.iter().find(|path| path.exists()) {
+        Some(path) if path.is_dir() => bail!("{} is a directory, not a command", path.display()),
+        Some(path) => bail!("{} is not executable; run `chmod +x` on it", path.display()),
+        None => bail!("command not found: {program}"),
+    }
+}
+
+fn is_executable(path: &Path) -> bool {
+    path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }
