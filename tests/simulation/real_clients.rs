@@ -14,6 +14,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// A bash script that sends one request.
+const ONE_REQUEST: &str = r#"url=${ETCDCTL_ENDPOINTS%%,*}; exec 3<>/dev/tcp/127.0.0.1/${url##*:}
+    printf 'GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n' >&3; read -r <&3"#;
 
 /// Installs the simulator in a new directory, and returns that directory.
 fn install() -> PathBuf {
@@ -99,9 +102,7 @@ fn passing_run_keeps_the_files_of_a_failure() {
 
     // The command may also clean the directory in which its files are saved.
     assert!(!exec("rm -r target; echo rare; exit 1").run().status.success());
-    let request = r#"url=${ETCDCTL_ENDPOINTS%%,*}; exec 3<>/dev/tcp/127.0.0.1/${url##*:}
-        printf 'GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n' >&3; read -r <&3"#;
-    exec(request).run_ok();
+    exec(ONE_REQUEST).run_ok();
 
     assert_eq!(fs::read_to_string(dir.join("target/exec/seed-0.log")).unwrap(), "rare\n");
     fs::remove_dir_all(dir).unwrap();
@@ -185,5 +186,19 @@ fn command_that_cannot_be_executed_fails_before_any_seed() {
         let output = installed(&dir, &["exec", "--seeds=1", "--", program]).run();
         assert!(output.stderr.contains(error) && output.stdout.is_empty(), "{output}");
     }
+    fs::remove_dir_all(dir).unwrap();
+}
+
+#[test]
+fn seed_that_passes_before_its_first_fault_is_reported() {
+    const NOTE: &str = "seeds that passed without any fault: 1;";
+    let dir = install();
+    let exec = |faults| {
+        installed(&dir, &["exec", "--seeds=1", faults, "--", "bash", "-c", ONE_REQUEST]).run_ok()
+    };
+
+    // This fault waits for a write, which the command never sends.
+    assert!(exec("--faults=lose-response").contains(NOTE));
+    assert!(!exec("--no-faults").contains(NOTE));
     fs::remove_dir_all(dir).unwrap();
 }

@@ -20,6 +20,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 pub(crate) const OUTPUT_DIR: &str = "target/exec";
@@ -43,6 +44,8 @@ pub(crate) struct CommandRun {
     remarks: Mutex<BTreeMap<u64, String>>,
     /// One entry for each seed whose lag is notable.
     lags: Mutex<Vec<Lag>>,
+    /// The number of seeds that passed before the first of their random faults.
+    faultless_seeds: AtomicU64,
 }
 
 impl CommandRun {
@@ -67,6 +70,7 @@ impl CommandRun {
             scratch_dir,
             remarks: Mutex::default(),
             lags: Mutex::default(),
+            faultless_seeds: AtomicU64::new(0),
         })
     }
 
@@ -89,6 +93,14 @@ impl CommandRun {
         let mut remarks = Vec::from_iter(shown.map(|(seed, text)| format!("seed {seed}: {text}")));
         if all.len() > REMARKS_MAX {
             remarks.push(format!("{} more seeds have such notes", all.len() - REMARKS_MAX));
+        }
+
+        let faultless_seeds = self.faultless_seeds.load(Ordering::Relaxed);
+        if faultless_seeds > 0 {
+            remarks.push(format!(
+                "seeds that passed without any fault: {faultless_seeds}; the command ended before \
+                 one hit it, so let it run longer"
+            ));
         }
 
         let lags = self.lags.lock();
@@ -125,7 +137,13 @@ impl CommandRun {
         fs::remove_file(&log)?;
         fs::remove_file(&tape)?;
 
-        self.lags.lock().extend(lag.is_notable().then_some(lag));
+        let has_random_faults = matches!(setup.kind, Kind::Command { faults: Some(_), .. });
+        if has_random_faults && outcome.totals.faults == 0 && outcome.violation.is_none() {
+            self.faultless_seeds.fetch_add(1, Ordering::Relaxed);
+        }
+        if lag.is_notable() {
+            self.lags.lock().push(lag);
+        }
         if let Some(violation) = &mut outcome.violation {
             violation.text = violation.brief().text.chars().take(REASON_CHARS_MAX).collect();
             if lag.is_notable() {
