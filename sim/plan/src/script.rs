@@ -94,6 +94,9 @@ impl Plan {
             Fault::Delay { from_ms, to_ms, .. } if from_ms >= to_ms => {
                 Some("`to_ms` must be above `from_ms`")
             }
+            Fault::FsyncSlow { from_ms, to_ms, .. } if from_ms > to_ms => {
+                Some("`to_ms` must be at least `from_ms`")
+            }
             Fault::CorruptMemory { changes_hash: false, .. }
                 if !options.flags.contains_key("corrupt-check-time") =>
             {

@@ -202,11 +202,14 @@ fn incident_holds_until_it_is_healed_long_after_its_plan() {
 fn control_port_rejects_browsers_and_impossible_faults() {
     let heal = |header: &str| format!("POST /heal HTTP/1.1\r\n{header}\r\n\r\n").into();
     let kill = post("/fault", r#"{"fault":"kill","target":"m9","down_ms":1}"#);
-    let requests = [heal("Origin: null"), heal("Host: rebound.example:2378"), kill];
+    let reversed = r#"{"fault":"slow-fsync","target":"m0","from_ms":9,"to_ms":1,"for_ms":1}"#;
+    let requests =
+        [heal("Origin: null"), heal("Host: rebound.example:2378"), kill, post("/fault", reversed)];
 
     let responses = responses(IDLE, requests.map(|request| (3, Destination::Control, request)));
 
-    assert_eq!(responses.map(|response| response[9..12].to_string()), ["403", "403", "400"]);
+    let statuses = responses.map(|response| response[9..12].to_string());
+    assert_eq!(statuses, ["403", "403", "400", "400"]);
 }
 
 const BURST: u32 = 40;
