@@ -104,9 +104,9 @@ impl Port {
         self.socket.listen(BACKLOG)
     }
 
-    /// Stops listening, so that the kernel refuses connections. A socket cannot do that, so a new
+    /// Makes the kernel refuse connections. A listening socket cannot be reverted to that, so a new
     /// one takes over the port before the old one is closed.
-    pub(crate) fn refuse(&mut self) -> io::Result<()> {
+    pub(crate) fn stop_listening(&mut self) -> io::Result<()> {
         let successor = new_socket()?;
         self.socket.set_reuse_port(true)?;
         successor.set_reuse_port(true)?;
@@ -158,7 +158,7 @@ mod tests {
             let _client = TcpStream::connect(port.address).unwrap();
             port.socket.set_nonblocking(false).unwrap();
             drop(port.socket.accept().unwrap());
-            port.refuse().unwrap();
+            port.stop_listening().unwrap();
         }
     }
 }

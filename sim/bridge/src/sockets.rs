@@ -78,7 +78,7 @@ impl Sockets {
             } else {
                 self.poll.registry().deregister(&mut SourceFd(&port.socket.as_raw_fd()))?;
                 self.acceptable.remove(&index);
-                port.refuse()?;
+                port.stop_listening()?;
             }
         }
         Ok(())
