@@ -7,9 +7,10 @@ use sim_plan::{InvalidPlan, Plan, service_faults};
 /// The number of members that `add-member` can add to an idle cluster.
 const SPARE_MEMBERS: usize = 2;
 
-/// The flags that simulated members otherwise change, with their production defaults.
-const PRODUCTION_FLAGS: [(&str, &str); 2] =
-    [("watch-progress-notify-interval", "10m"), ("flight-recorder-bytes", "16777216")];
+/// The flags that simulated members otherwise change. Simulated disks are in memory, so the flight
+/// recording holds about half an hour instead of production's ten hours.
+const FLAGS: [(&str, &str); 2] =
+    [("watch-progress-notify-interval", "10m"), ("flight-recorder-bytes", "1048576")];
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setup {
@@ -90,6 +91,6 @@ pub fn fault_targets(members: usize, instances: u8) -> service_faults::Setup {
 fn production(seed: u64, members: u8) -> Plan {
     let mut plan = Plan { seed, ..Plan::scripted() };
     plan.options.set_members(members.into());
-    plan.options.flags.extend(PRODUCTION_FLAGS.map(|(name, value)| (name.into(), value.into())));
+    plan.options.flags.extend(FLAGS.map(|(name, value)| (name.into(), value.into())));
     plan
 }

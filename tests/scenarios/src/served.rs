@@ -8,6 +8,7 @@ use sim_machine::heap;
 use sim_machine::time::SECOND;
 use sim_report::isolation::isolated;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 const IDLE: Kind = Kind::Idle { seed: 0, members: 3 };
@@ -143,7 +144,8 @@ fn canceled_request_is_not_recorded_as_a_timeout() {
         \0\0\x04\x03\0\0\0\0\x01\0\0\0\x08";
     let requests = vec![(3, MEMBER, bytes.into())];
 
-    let (outcome, _) = serve(IDLE, true, &mut Script { requests, end_secs: 4, ..Script::default() });
+    let (outcome, _) =
+        serve(IDLE, true, &mut Script { requests, end_secs: 4, ..Script::default() });
 
     assert_eq!(outcome.history.unwrap().calls[0].error(), Some("the client abandoned the request"));
 }
@@ -212,57 +214,79 @@ fn control_port_rejects_browsers_and_impossible_faults() {
     assert_eq!(statuses, ["403", "403", "400", "400"]);
 }
 
-const BURST: u32 = 40;
-
-/// Writes four times a second and compacts once a minute, each time on a new connection.
+/// Every ten seconds, sends a burst of puts and a compaction, each on a new connection. Every ten
+/// minutes, kills the leader.
 #[derive(Default)]
-struct DayOfWrites {
-    requests: u32,
-    /// The heap of the simulation at the start of each hour.
-    heap_bytes: Vec<i64>,
+struct LongRun {
+    hours: usize,
+    puts_per_burst: u32,
+    bursts: u64,
+    /// The connections of the latest burst.
+    open: Range<ConnectionId>,
+    /// The newest revision in a response.
+    revision: u64,
+    /// For each hour, the most bytes that the simulation had on the heap.
+    peak_bytes: Vec<i64>,
 }
 
-impl Outside for DayOfWrites {
-    fn exchange(&mut self, now: Duration, _: Vec<Output>) -> Vec<Input> {
-        if now.as_secs() / 3600 >= self.heap_bytes.len() as u64 {
-            self.heap_bytes.push(heap::used_bytes());
-        }
-        if self.heap_bytes.len() > 24 {
-            return vec![Input::End(None)];
-        }
-        if now.as_secs() < 3 + u64::from(self.requests / 4) {
-            return Vec::new();
+impl LongRun {
+    fn burst(&mut self) -> Vec<Input> {
+        self.bursts += 1;
+        let compaction = format!(r#"{{"revision":{}}}"#, self.revision);
+        let mut requests = vec![(MEMBER, post("/v3/kv/put", PUT)); self.puts_per_burst as usize];
+        requests.push((MEMBER, post("/v3/kv/compaction", &compaction)));
+        if self.bursts.is_multiple_of(60) {
+            let kill = r#"{"fault":"kill","target":"leader","down_ms":3000}"#;
+            requests.push((Destination::Control, post("/fault", kill)));
         }
 
-        // Bursts leave most of the day to the cheaper idle ticks.
-        let mut inputs = Vec::new();
-        for _ in 0..BURST {
-            self.requests += 1;
-            let id = BURST + self.requests;
-            let revision = (self.requests / 240 * 239).saturating_sub(BURST);
-            let request = match self.requests % 240 {
-                0 => post("/v3/kv/compaction", &format!(r#"{{"revision":{revision}}}"#)),
-                _ => post("/v3/kv/put", PUT),
-            };
-            inputs.push(Input::Connection(id - BURST, Event::Reset));
-            inputs.push(Input::Opened(id, MEMBER));
-            inputs.push(Input::Connection(id, Event::Bytes(request)));
+        let resets = self.open.clone().map(|id| Input::Connection(id, Event::Reset));
+        let mut inputs = Vec::from_iter(resets);
+        self.open = self.open.end..self.open.end + requests.len() as ConnectionId;
+        for (id, (destination, bytes)) in self.open.clone().zip(requests) {
+            inputs.push(Input::Opened(id, destination));
+            inputs.push(Input::Connection(id, Event::Bytes(bytes)));
         }
         inputs
     }
 }
 
+impl Outside for LongRun {
+    fn exchange(&mut self, now: Duration, outputs: Vec<Output>) -> Vec<Input> {
+        for output in outputs {
+            if let Output::Connection(_, Event::Bytes(bytes)) = output {
+                self.revision = self.revision.max(revision_in(&bytes).unwrap_or(0));
+            }
+        }
+        if now.as_secs() / 3600 > self.peak_bytes.len() as u64 {
+            self.peak_bytes.push(heap::take_peak_bytes());
+        }
+
+        if self.peak_bytes.len() == self.hours {
+            vec![Input::End(None)]
+        } else if now.as_secs() / 10 > self.bursts {
+            self.burst()
+        } else {
+            Vec::new()
+        }
+    }
+}
+
+fn revision_in(response: &[u8]) -> Option<u64> {
+    let (_, rest) = str::from_utf8(response).ok()?.split_once(r#""revision":""#)?;
+    rest.split('"').next()?.parse().ok()
+}
+
 #[test]
-#[ignore = "simulates a day"]
-fn served_day_has_flat_memory() {
-    let mut day = DayOfWrites::default();
+#[ignore = "simulates three hours"]
+fn served_cluster_has_flat_memory() {
+    let mut run = LongRun { hours: 3, puts_per_burst: 170, ..LongRun::default() };
 
-    let (_, remarks) = serve(IDLE, false, &mut day);
+    let (_, remarks) = serve(IDLE, false, &mut run);
 
-    // The history is full after four hours.
-    let peak = |hours: &[i64]| *hours.iter().max().unwrap();
-    let growth = peak(&day.heap_bytes[16..]) - peak(&day.heap_bytes[..12]);
-    println!("heap at each hour: {:?}", day.heap_bytes);
-    assert!(growth < 8 << 20, "{:?}", day.heap_bytes);
+    // The history and the flight recordings reach their limits within the first hour.
     assert!(remarks[0].contains("size limit"), "{remarks:?}");
+    assert!(run.revision > 170_000, "only {} puts succeeded", run.revision);
+    let growth = run.peak_bytes[2] - run.peak_bytes[1];
+    assert!(growth < 256 << 10, "peak heap in each hour: {:?}", run.peak_bytes);
 }

@@ -10,7 +10,7 @@ use detcd_config::settings::Config;
 use detcd_config::url::Url;
 use detcd_daemon::{self as daemon, Host, HostError, Logs, Ports};
 use detcd_env::locks::Mutex;
-use detcd_env::log::{Lines, MemOutput};
+use detcd_env::log::{Lines, MemOutput, Output};
 use detcd_env::recorder::Tee;
 use detcd_env::{Clock, Env, ProcessSignal, ProcessSignals};
 use detcd_net::{Connect, Listen, Route};
@@ -62,6 +62,15 @@ pub(super) async fn run(
 impl Process {
     fn tracer(&self) -> Option<Tracer> {
         Tracer::new(&self.machine.event_log, self.machine.number)
+    }
+
+    /// Spawns a task that writes the queued log lines to `output`.
+    fn drain(&self, lines: Arc<Lines>, output: MemOutput) {
+        if self.launch.keeps_logs {
+            tokio::spawn(async move { lines.drain(output).await });
+        } else {
+            tokio::spawn(async move { lines.drain(Discarding(output)).await });
+        }
     }
 
     /// Listens on the port of each URL at this machine's address. The URLs' hosts are ignored.
@@ -116,12 +125,12 @@ impl Host for Process {
         _: &LogOutput,
         _: Option<LogRotation>,
     ) -> io::Result<()> {
-        drain(lines.clone(), self.machine.outputs[0].clone());
+        self.drain(lines.clone(), self.machine.outputs[0].clone());
         Ok(())
     }
 
     fn open_audit_log(&self, lines: &Arc<Lines>, _: &str) -> io::Result<()> {
-        drain(lines.clone(), self.machine.outputs[1].clone());
+        self.drain(lines.clone(), self.machine.outputs[1].clone());
         Ok(())
     }
 
@@ -186,9 +195,17 @@ fn serve_plain_peer_port(server: &Server, member: usize) -> HttpService {
     peer_http_service(server.peer_service())
 }
 
-/// Spawns a task that writes the queued log lines to `output`.
-fn drain(lines: Arc<Lines>, output: MemOutput) {
-    tokio::spawn(async move { lines.drain(output).await });
+/// Stalls and fails as its output does, but stores no line in it.
+struct Discarding(MemOutput);
+
+impl Output for Discarding {
+    fn open(&mut self) -> BoxFuture<'_, io::Result<()>> {
+        self.0.open()
+    }
+
+    fn write<'a>(&'a mut self, _: &'a str) -> BoxFuture<'a, io::Result<()>> {
+        self.0.write("")
+    }
 }
 
 /// Connects to other members over simulated sockets.

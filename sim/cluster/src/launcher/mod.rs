@@ -73,13 +73,22 @@ pub struct Launch {
     /// The API server, if the process runs in a pod.
     pub kubernetes: Option<Arc<dyn Kubernetes>>,
     pub observer: Box<dyn Observer>,
+    /// Whether the machine's outputs keep the lines, which would pile up in a run without an end.
+    pub keeps_logs: bool,
 }
 
 impl Launch {
     /// The current build, outside of Kubernetes, and seen by no checker.
     pub fn new(options: Arc<Options>, start: &Start) -> Launch {
         let flags = sim_settings::flags(&options, start);
-        Launch { options, flags, is_old: false, kubernetes: None, observer: Box::new(Unobserved) }
+        Launch {
+            options,
+            flags,
+            is_old: false,
+            kubernetes: None,
+            observer: Box::new(Unobserved),
+            keeps_logs: true,
+        }
     }
 }
 

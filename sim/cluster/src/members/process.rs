@@ -269,7 +269,9 @@ impl Slot {
         drop(event_log);
 
         let observer = Box::new(self.clone());
-        self.machine.launch(Launch { is_old, observer, ..Launch::new(options, &self.start()) });
+        let keeps_logs = !self.plan.is_endless;
+        let launch = Launch::new(options, &self.start());
+        self.machine.launch(Launch { is_old, observer, keeps_logs, ..launch });
     }
 }
 

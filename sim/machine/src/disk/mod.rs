@@ -313,6 +313,13 @@ impl SimDisk {
         self.state().used_bytes()
     }
 
+    /// Makes the file creations and removals in `dir` durable, as the kernel eventually does without
+    /// an fsync. Until then, the disk keeps the contents of the removed files.
+    pub fn write_back_names(&self, dir: &Path) {
+        let tree = &mut self.state().tree;
+        tree.persist(dir, tree.seq());
+    }
+
     /// Makes some operations hang until the result is dropped. A restart does not end that.
     pub fn stall(&self, stalled: Stalled) -> Stall {
         let mut state = self.state();

@@ -6,13 +6,17 @@ use sim_check::trace::clock;
 use sim_cluster::caller::tap::Tap;
 use sim_cluster::event_log::EventLog;
 use sim_cluster::members::cluster::Cluster;
-use sim_machine::time::Nanos;
+use sim_machine::directories::DATA_DIR;
+use sim_machine::time::{Nanos, SECOND};
+use std::path::Path;
 
 /// The history ends at this many calls and log entries, or at this much traffic.
 const RECORDS_MAX: usize = 100_000;
 const TRAFFIC_BYTES_MAX: u64 = 64 << 20;
 /// After that, the Raft checker remembers this many entries.
 const RAFT_ENTRIES_KEPT: u64 = 50_000;
+/// Linux's default for dirty data.
+const WRITEBACK_INTERVAL: Nanos = 30 * SECOND;
 
 pub(super) struct Recording {
     cluster: Cluster,
@@ -20,15 +24,18 @@ pub(super) struct Recording {
     /// When the history reached its limit, and its contents then. Checking it immediately would
     /// stall the cluster for seconds.
     full: Option<(Nanos, History)>,
+    written_back_at: Nanos,
 }
 
 impl Recording {
     pub(super) fn new(cluster: &Cluster, tap: &Tap) -> Recording {
-        Recording { cluster: cluster.clone(), tap: tap.clone(), full: None }
+        Recording { cluster: cluster.clone(), tap: tap.clone(), full: None, written_back_at: 0 }
     }
 
     /// Ends the history if it has reached its limit, and frees what is recorded besides it.
     pub(super) fn limit(&mut self) {
+        self.free_flight_recordings();
+
         let mut event_log = self.cluster.event_log().lock();
         if self.full.is_some() {
             event_log.raft.keep_last(RAFT_ENTRIES_KEPT);
@@ -44,6 +51,21 @@ impl Recording {
             self.full = Some((self.cluster.event_log().now(), event_log.history.clone()));
             drop(event_log);
             self.cluster.event_log().note("the history is full: later responses are not checked");
+        }
+    }
+
+    /// A flight recorder never syncs its directory, so the simulated disk would keep each segment
+    /// that it has removed.
+    fn free_flight_recordings(&mut self) {
+        let now = self.cluster.event_log().now();
+        if now < self.written_back_at + WRITEBACK_INTERVAL {
+            return;
+        }
+
+        self.written_back_at = now;
+        let dir = Path::new(DATA_DIR).join("flight");
+        for member in 0..self.cluster.slot_count() {
+            self.cluster.disk(member).write_back_names(&dir);
         }
     }
 
