@@ -17,6 +17,7 @@
 
 pub mod caller;
 pub mod clients;
+pub mod directories;
 pub mod event_log;
 pub mod launcher;
 pub mod members;

@@ -7,7 +7,6 @@
 #![allow(missing_docs)]
 
 pub mod clock;
-pub mod directories;
 pub mod disk;
 pub mod heap;
 pub mod secrets;

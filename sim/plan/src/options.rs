@@ -2,7 +2,6 @@
 //! can be edited.
 
 use SettingsSource::{File, Flags, Variables};
-use detcd_state::lease::CHECKPOINT_INTERVAL;
 use serde::{Deserialize, Serialize};
 use sim_machine::random::SimRng;
 use std::collections::BTreeMap;
@@ -387,8 +386,10 @@ impl Checkpoints {
     }
 }
 
+/// The server's default. It is repeated here so that plans do not depend on the server's crates,
+/// and a test in `sim/settings` compares the two.
 fn default_lease_checkpoints() -> u64 {
-    CHECKPOINT_INTERVAL.as_millis() as u64
+    300_000
 }
 
 fn default_pending_max() -> usize {

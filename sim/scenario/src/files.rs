@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, Member};
 use sim_check::invariants::raft::Fact;
-use sim_machine::directories::{DATA_DIR, checkpoint_dir, wal_dir};
+use sim_cluster::directories::{DATA_DIR, checkpoint_dir, wal_dir};
 use sim_machine::disk::SimDisk;
 use std::path::{Path, PathBuf};
 

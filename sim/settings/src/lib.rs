@@ -10,7 +10,8 @@
 
 use detcd_server::{CheckpointOptions, Limits, ServerConfig};
 use detcd_state::apply::operations::FEATURE_VERSION;
-use sim_machine::directories::{DATA_DIR, WAL_DIR};
+use sim_machine::disk::DATA_DIR;
+use sim_machine::disk::faults::WAL_DIR;
 use sim_plan::options::{Options, SettingsSource};
 use sim_plan::settings::Flags;
 use std::time::Duration;

@@ -246,3 +246,10 @@ fn threshold_names_are_unique() {
         assert!(files.contains_key(name), "there is no threshold {name}");
     }
 }
+
+#[test]
+fn plans_default_to_the_lease_checkpoint_interval_of_the_server() {
+    let planned = Duration::from_millis(Options::production(3).lease_checkpoint_ms);
+
+    assert_eq!(planned, detcd_state::lease::CHECKPOINT_INTERVAL);
+}

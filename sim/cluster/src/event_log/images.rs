@@ -1,6 +1,7 @@
 //! Reads back what a member has written, without waiting for a restart that needs it.
 //! `api/images.rs` compares the result with the model.
 
+use crate::directories::DATA_DIR;
 use crate::event_log::SharedEventLog;
 use detcd_env::{Disk, MemDisk};
 use detcd_proto::etcdserverpb::AlarmType;
@@ -16,7 +17,6 @@ use futures::executor::block_on;
 use sim_check::guarantee::Guarantee;
 use sim_check::history::Image;
 use sim_check::invariants::raft::has;
-use sim_machine::directories::DATA_DIR;
 use sim_machine::disk::SimDisk;
 use sim_machine::time::Nanos;
 use std::path::Path;

@@ -1,13 +1,13 @@
 //! Restores a backup to a new disk, as `detcdutl snapshot restore` does.
 
 use super::cluster::{Cluster, id_of};
+use crate::directories::DATA_DIR;
 use crate::event_log::images::AnyError;
 use crate::launcher::founder;
 use detcd_env::MemDisk;
 use detcd_storage::{BackupFile, RestoreOptions};
 use sim_check::causes::Cause;
 use sim_check::history::History;
-use sim_machine::directories::DATA_DIR;
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskFaults;
 use std::path::Path;

@@ -1,6 +1,7 @@
 //! Checks that committed entries are durable on a quorum. It reads the durable image of each disk:
 //! what would be left after a power cut, without the page cache.
 
+use crate::directories::{DATA_DIR, wal_dir};
 use crate::members::cluster::Cluster;
 use detcd_env::Disk;
 use detcd_raft::Loss;
@@ -10,7 +11,6 @@ use detcd_storage::{
 };
 use futures::executor::block_on;
 use sim_check::invariants::raft::DurableEntry;
-use sim_machine::directories::{DATA_DIR, wal_dir};
 use std::path::Path;
 use std::sync::Arc;
 

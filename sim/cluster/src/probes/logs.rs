@@ -1,12 +1,12 @@
 //! Checks the members' logs, audit logs and flight recordings.
 
+use crate::directories::DATA_DIR;
 use crate::members::cluster::Cluster;
 use detcd_timeline::recording;
 use futures::executor::block_on;
 use serde_json::Value;
 use sim_check::generator::PASSWORDS;
 use sim_check::guarantee::{Guarantee, Violation};
-use sim_machine::directories::DATA_DIR;
 use std::path::Path;
 
 /// What is wrong with the logs of a member.

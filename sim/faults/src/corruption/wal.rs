@@ -4,8 +4,8 @@
 //! detect such a loss of entries by itself. Only a leader can, so `sim/scenario/src/rollback.rs`
 //! tests that case with a leader that stays up.
 
+use sim_cluster::directories::{DATA_DIR, wal_dir};
 use sim_cluster::members::cluster::Cluster;
-use sim_machine::directories::{DATA_DIR, wal_dir};
 use sim_machine::disk::SimDisk;
 use sim_machine::random::SimRng;
 use std::path::{Path, PathBuf};

@@ -6,7 +6,7 @@ use sim_check::trace::clock;
 use sim_cluster::caller::tap::Tap;
 use sim_cluster::event_log::EventLog;
 use sim_cluster::members::cluster::Cluster;
-use sim_machine::directories::DATA_DIR;
+use sim_machine::disk::DATA_DIR;
 use sim_machine::time::{Nanos, SECOND};
 use std::path::Path;
 

@@ -2,8 +2,8 @@
 //! fresh one.
 
 use super::member::{BUFFER_BYTES, SMALL_FILE_BYTES, TestMember};
+use sim_cluster::directories::{checkpoint_dir, wal_dir};
 use sim_cluster::event_log::images::AnyError;
-use sim_machine::directories::{checkpoint_dir, wal_dir};
 use sim_machine::heap;
 use std::sync::atomic::Ordering;
 

@@ -5,8 +5,8 @@ use detcd_config::settings::AutoCompaction;
 use detcd_proto::etcdserverpb::DeleteRangeRequest;
 use detcd_server::Caller;
 use detcd_storage::data_file::file_name;
+use sim_cluster::directories::checkpoint_dir;
 use sim_cluster::event_log::images::AnyError;
-use sim_machine::directories::checkpoint_dir;
 use sim_machine::timer::sleep;
 use std::time::Duration;
 

@@ -1,12 +1,11 @@
 //! The directories of a member.
 
-use crate::disk::SimDisk;
 use detcd_storage::wal_location;
 use futures::executor::block_on;
+use sim_machine::disk::SimDisk;
 use std::path::{Path, PathBuf};
 
-pub use crate::disk::DATA_DIR;
-pub use crate::disk::faults::WAL_DIR;
+pub use sim_machine::disk::DATA_DIR;
 
 /// The directory in which a member keeps its log.
 pub fn wal_dir(disk: &SimDisk) -> PathBuf {
