@@ -6,6 +6,7 @@ use sim_cluster::members::cluster::Cluster;
 use sim_cluster::owned::Undo;
 use sim_machine::clock::TRUE_RATE;
 use sim_plan::fault::Fault;
+use sim_plan::faults_of;
 use sim_plan::options::NORMAL_CLOCK_RATES;
 
 pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
@@ -18,7 +19,10 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
             jump(cluster, member, by_ms);
             Effect::Lasting(cluster.undo(move |cluster| jump(cluster, member, -by_ms)))
         }
-        _ => unreachable!("{fault:?} has no implementation among the clock faults"),
+        faults_of!(
+            Partition Network Crash Pause SlowSteps SlowDisk DiskError Corruption Membership
+            Operation Overload Instance
+        ) => unreachable!("{fault:?} is of another kind"),
     }
 }
 

@@ -13,6 +13,7 @@ use sim_machine::disk::errors::{Errno, Syscall};
 use sim_machine::disk::faults::DiskFaults;
 use sim_machine::time::MILLISECOND;
 use sim_plan::fault::{DiskError, Fault};
+use sim_plan::faults_of;
 use std::io::ErrorKind;
 use std::time::Duration;
 
@@ -73,7 +74,10 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
         Fault::LogOutage { target, blocks, for_ms } => {
             Effect::reversible(break_logs(cluster, cluster.resolve(target), blocks), for_ms)
         }
-        _ => unreachable!("{fault:?} has no implementation among the disk faults"),
+        faults_of!(
+            Partition Network Crash Pause SlowSteps Corruption Clock Membership Operation Overload
+            Instance
+        ) => unreachable!("{fault:?} is of another kind"),
     }
 }
 

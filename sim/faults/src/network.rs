@@ -13,6 +13,7 @@ use sim_cluster::network::addresses::{client_url, peer_address};
 use sim_cluster::network::sockets::{self, Impairment};
 use sim_cluster::owned::Undo;
 use sim_plan::fault::Fault;
+use sim_plan::faults_of;
 use sim_settings::Start;
 use std::ops::Range;
 use std::time::Duration;
@@ -73,7 +74,10 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
             cluster.traffic_faults().add(after_chunks, times, Some(ms(for_ms)));
             Effect::done()
         }
-        _ => unreachable!("{fault:?} has no implementation among the network faults"),
+        faults_of!(
+            Partition Crash Pause SlowSteps SlowDisk DiskError Corruption Clock Membership
+            Operation Overload Instance
+        ) => unreachable!("{fault:?} is of another kind"),
     }
 }
 

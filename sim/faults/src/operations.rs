@@ -9,6 +9,7 @@ use sim_cluster::members::cluster::Cluster;
 use sim_machine::time::SECOND;
 use sim_machine::timer;
 use sim_plan::fault::{Fault, Target};
+use sim_plan::faults_of;
 
 /// The leader may be paused, or lack a quorum.
 const COMPACTION_TIMEOUT_MS: u64 = 5_000;
@@ -38,7 +39,10 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
             cluster.spawn_client(|caller| greedy::run(caller, cluster.resolve(target), for_ms));
             Effect::steps(sleep_ms(for_ms))
         }
-        _ => unreachable!("{fault:?} has no implementation among the operations"),
+        faults_of!(
+            Partition Network Crash Pause SlowSteps SlowDisk DiskError Corruption Clock Membership
+            Instance
+        ) => unreachable!("{fault:?} is of another kind"),
     }
 }
 

@@ -11,6 +11,7 @@ use sim_cluster::network::sockets::{self, Impairment};
 use sim_cluster::owned::Undo;
 use sim_machine::time::MILLISECOND;
 use sim_plan::fault::{Direction, Fault, Target};
+use sim_plan::faults_of;
 use std::time::Duration;
 
 pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
@@ -48,7 +49,10 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
             let leader = cluster.resolve(Target::Leader);
             Effect::steps(isolate_after_transfer(cluster, leader, inbound_cut_ms))
         }
-        _ => unreachable!("{fault:?} has no implementation among the partitions"),
+        faults_of!(
+            Network Crash Pause SlowSteps SlowDisk DiskError Corruption Clock Membership Operation
+            Overload Instance
+        ) => unreachable!("{fault:?} is of another kind"),
     }
 }
 

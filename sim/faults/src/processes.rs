@@ -8,6 +8,7 @@ use sim_cluster::owned::Undo;
 use sim_cluster::probes::durable_images;
 use sim_machine::slow_steps::SlowSteps;
 use sim_plan::fault::Fault;
+use sim_plan::faults_of;
 
 pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
     match *fault {
@@ -48,7 +49,10 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
             let slow_steps = SlowSteps::begin(cluster.plan().seed, up_to_ms);
             Effect::reversible(Undo::new(move || drop(slow_steps)).and(cause), for_ms)
         }
-        _ => unreachable!("{fault:?} has no implementation among the process faults"),
+        faults_of!(
+            Partition Network SlowDisk DiskError Corruption Clock Membership Operation Overload
+            Instance
+        ) => unreachable!("{fault:?} is of another kind"),
     }
 }
 

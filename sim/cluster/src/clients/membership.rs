@@ -24,6 +24,7 @@ use sim_check::history::requests;
 use sim_machine::random::SimRng;
 use sim_machine::time::{Nanos, SECOND};
 use sim_plan::fault::{Action, Fault, Target};
+use sim_plan::faults_of;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tonic::{Code, Status};
@@ -250,7 +251,10 @@ impl Operator {
                 }
                 replaced
             }
-            other => unreachable!("{other:?} changes no members"),
+            faults_of!(
+                Partition Network Crash Pause SlowSteps SlowDisk DiskError Corruption Clock
+                Operation Overload Instance
+            ) => unreachable!("{fault:?} is of another kind"),
         }
     }
 

@@ -17,6 +17,7 @@ use sim_cluster::probes::values;
 use sim_machine::disk::errors::{Errno, ErrorRule, Syscall};
 use sim_machine::random::SimRng;
 use sim_plan::fault::{Action, Damage, Fault};
+use sim_plan::faults_of;
 use std::ops::Range;
 use wal::Place;
 
@@ -80,7 +81,10 @@ pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
         }
         Fault::CorruptMemory { .. } => memory::corrupt(cluster, &action.fault).await,
         Fault::Rollback { target } => copy_disk(cluster, cluster.resolve(*target)),
-        other => unreachable!("{other:?} has no implementation among the corruptions"),
+        faults_of!(
+            Partition Network Crash Pause SlowSteps SlowDisk DiskError Clock Membership Operation
+            Overload Instance
+        ) => unreachable!("{action:?} is of another kind"),
     }
 }
 

@@ -41,79 +41,69 @@ impl FaultKind {
     }
 }
 
+/// A pattern that matches the faults of the given kinds. `Instance` stands for the faults on a
+/// user's service, which are left out of the other kinds here. [`Fault`] must be in scope.
+///
+/// A `match` that implements the faults of some kinds lists the other kinds with this macro instead
+/// of `_`, so that it fails to compile when it lacks one of its own.
+#[macro_export]
+macro_rules! faults_of {
+    (Partition) => { $crate::faults_of!(@
+        Isolate CutLinks ResetLinks Flap CutClients Lag StaleLeader LateResponses
+        IsolateAfterTransfer
+    ) };
+    (Network) => { $crate::faults_of!(@
+        Delay Loss ResetConnections AbortSnapshotTransfer StallSnapshotTransfer SlowLinks
+        FlipInTransit AcceptError AddressReuse LagMember WrongToken
+    ) };
+    (Crash) => { $crate::faults_of!(@
+        Kill PowerCut PowerCutAll RollingRestart CrashAtDiskOperation
+    ) };
+    (Pause) => { $crate::faults_of!(@ Pause Freeze) };
+    (SlowSteps) => { $crate::faults_of!(@ SlowSteps) };
+    (SlowDisk) => { $crate::faults_of!(@ FsyncStall FsyncSlow ReadStall DataStall DiskFreeze) };
+    (DiskError) => { $crate::faults_of!(@
+        WriteError FsyncError FsyncDataLoss DiskError NoSpace LogOutage
+    ) };
+    (Corruption) => { $crate::faults_of!(@
+        Rollback BitRot ReadError FailingReads CorruptWal MisdirectedWrite CorruptMemory
+        CorruptDataFile CorruptStoredValue CorruptIncomingSnapshot CorruptOutgoingSnapshot
+        CorruptCheckpoints CorruptAfterWalRelease
+    ) };
+    (Clock) => { $crate::faults_of!(@ ClockRate ClockJump) };
+    (Membership) => { $crate::faults_of!(@ AddMember UpdateMember RemoveMember ReplaceMember) };
+    (Operation) => { $crate::faults_of!(@ Terminate Upgrade TransferLeader Compact) };
+    (Overload) => { $crate::faults_of!(@ Burst Greedy) };
+    (Instance) => { $crate::faults_of!(@
+        PartitionInstance DelayRequest DelayResponse LoseResponse BreakWatch WithholdRenewals
+        KillInstance PauseInstance
+    ) };
+    (@ $($fault:ident)+) => { $(Fault::$fault { .. })|+ };
+    ($first:ident $($kind:ident)+) => {
+        $crate::faults_of!($first) $(| $crate::faults_of!($kind))+
+    };
+}
+
 impl Fault {
     pub fn kind(&self) -> FaultKind {
         match self {
-            Fault::Isolate { .. }
-            | Fault::CutLinks { .. }
-            | Fault::ResetLinks { .. }
-            | Fault::Flap { .. }
-            | Fault::CutClients { .. }
-            | Fault::PartitionInstance(_)
-            | Fault::Lag { .. }
-            | Fault::StaleLeader { .. }
-            | Fault::LateResponses { .. }
-            | Fault::IsolateAfterTransfer { .. } => FaultKind::Partition,
-            Fault::Delay { .. }
-            | Fault::Loss { .. }
-            | Fault::ResetConnections { .. }
-            | Fault::AbortSnapshotTransfer { .. }
-            | Fault::StallSnapshotTransfer { .. }
-            | Fault::SlowLinks { .. }
-            | Fault::FlipInTransit { .. }
-            | Fault::AcceptError { .. }
-            | Fault::AddressReuse { .. }
+            faults_of!(Partition) | Fault::PartitionInstance(_) => FaultKind::Partition,
+            faults_of!(Network)
             | Fault::DelayRequest(_)
             | Fault::DelayResponse(_)
             | Fault::LoseResponse(_)
             | Fault::BreakWatch(_)
-            | Fault::WithholdRenewals(_)
-            | Fault::LagMember { .. }
-            | Fault::WrongToken { .. } => FaultKind::Network,
-            Fault::Kill { .. }
-            | Fault::KillInstance(_)
-            | Fault::PowerCut { .. }
-            | Fault::PowerCutAll { .. }
-            | Fault::RollingRestart { .. }
-            | Fault::CrashAtDiskOperation { .. } => FaultKind::Crash,
-            Fault::Pause { .. } | Fault::Freeze { .. } | Fault::PauseInstance(_) => {
-                FaultKind::Pause
-            }
-            Fault::SlowSteps { .. } => FaultKind::SlowSteps,
-            Fault::FsyncStall { .. }
-            | Fault::FsyncSlow { .. }
-            | Fault::ReadStall { .. }
-            | Fault::DataStall { .. }
-            | Fault::DiskFreeze { .. } => FaultKind::SlowDisk,
-            Fault::WriteError { .. }
-            | Fault::FsyncError { .. }
-            | Fault::FsyncDataLoss { .. }
-            | Fault::DiskError(_)
-            | Fault::NoSpace { .. }
-            | Fault::LogOutage { .. } => FaultKind::DiskError,
-            Fault::Rollback { .. }
-            | Fault::BitRot { .. }
-            | Fault::ReadError { .. }
-            | Fault::FailingReads { .. }
-            | Fault::CorruptWal { .. }
-            | Fault::MisdirectedWrite { .. }
-            | Fault::CorruptMemory { .. }
-            | Fault::CorruptDataFile { .. }
-            | Fault::CorruptStoredValue { .. }
-            | Fault::CorruptIncomingSnapshot { .. }
-            | Fault::CorruptOutgoingSnapshot { .. }
-            | Fault::CorruptCheckpoints { .. }
-            | Fault::CorruptAfterWalRelease { .. } => FaultKind::Corruption,
-            Fault::ClockRate { .. } | Fault::ClockJump { .. } => FaultKind::Clock,
-            Fault::AddMember { .. }
-            | Fault::UpdateMember { .. }
-            | Fault::RemoveMember { .. }
-            | Fault::ReplaceMember { .. } => FaultKind::Membership,
-            Fault::Terminate { .. }
-            | Fault::Upgrade { .. }
-            | Fault::TransferLeader { .. }
-            | Fault::Compact {} => FaultKind::Operation,
-            Fault::Burst { .. } | Fault::Greedy { .. } => FaultKind::Overload,
+            | Fault::WithholdRenewals(_) => FaultKind::Network,
+            faults_of!(Crash) | Fault::KillInstance(_) => FaultKind::Crash,
+            faults_of!(Pause) | Fault::PauseInstance(_) => FaultKind::Pause,
+            faults_of!(SlowSteps) => FaultKind::SlowSteps,
+            faults_of!(SlowDisk) => FaultKind::SlowDisk,
+            faults_of!(DiskError) => FaultKind::DiskError,
+            faults_of!(Corruption) => FaultKind::Corruption,
+            faults_of!(Clock) => FaultKind::Clock,
+            faults_of!(Membership) => FaultKind::Membership,
+            faults_of!(Operation) => FaultKind::Operation,
+            faults_of!(Overload) => FaultKind::Overload,
         }
     }
 }
