@@ -27,4 +27,4 @@ pub mod settings;
 mod short_form;
 pub mod spelling;
 
-pub use plan::{Disaster, Expectation, InvalidPlan, Plan};
+pub use plan::{DATA_LOSS_MEMBERS, Disaster, Expectation, InvalidPlan, PODS_MAX, Plan};

@@ -23,6 +23,10 @@ const LARGE_PLAN_PER_MILLE: u64 = 400;
 /// The longest duration of a plan. A run that simulates ten minutes counts as stuck, and healing
 /// needs some of that time.
 pub(crate) const DURATION_MS_MAX: u64 = 480_000;
+/// The maximum number of replicas of a StatefulSet.
+pub const PODS_MAX: usize = 5;
+/// The size of a cluster in which a majority loses data.
+pub const DATA_LOSS_MEMBERS: usize = 3;
 
 /// Everything that a run depends on: seed, mode, cluster options, workload and faults. Edit it as
 /// TOML; `docs/internals/simulation-reference.md` describes the format.
@@ -404,6 +408,7 @@ impl Plan {
         let mut plan = Plan::generate(seed, Some(Mode::Safety));
         // Like the post-heal scripts, that module needs the production timeouts.
         plan.options.thresholds.short_timeouts = false;
+        plan.options.set_members(DATA_LOSS_MEMBERS);
         Plan {
             majority_data_loss: true,
             checks: Vec::new(),
@@ -463,6 +468,11 @@ impl Plan {
     /// The maximum number of members: the initial members, and those that an action adds.
     pub fn slots(&self) -> usize {
         let mut slots = self.options.members + self.spare_members;
+        if self.statefulset {
+            slots = slots.max(PODS_MAX);
+        } else if self.majority_data_loss {
+            slots = slots.max(DATA_LOSS_MEMBERS);
+        }
         if self.condition.as_ref().is_some_and(|it| it.change == Some(MembershipChange::Add)) {
             slots += 1;
         }
