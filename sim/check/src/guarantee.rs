@@ -131,15 +131,6 @@ pub enum Guarantee {
 }
 
 impl Guarantee {
-    /// Whether its checker is right whatever clients do, and without their history. Only these run
-    /// with a user's application.
-    pub fn holds_for_any_client(self) -> bool {
-        use Guarantee::*;
-        self.is_about_logs()
-            || matches!(self, ElectionSafety | MonotonicState | ValuesReachable | CleanExit)
-            || matches!(self, NoSpuriousExit | NoSpuriousRepair | NoPanic | Assertion)
-    }
-
     /// Whether the guarantee concerns the contents of the Raft logs.
     pub fn is_about_logs(self) -> bool {
         matches!(

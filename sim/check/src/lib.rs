@@ -1,15 +1,16 @@
 //! Checks simulation runs for guarantee violations.
 //!
-//! Checkers are functions of recorded data and need no runtime or server. They are tested with
-//! mutants, and with invalid histories that they must reject.
+//! A run sends [observations](observation) to the [`oracle`], which passes them to the checkers.
+//! These need no runtime or server, and are tested with invalid inputs that they must reject.
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`checkers`], [`scope`] | the checkers, and the table of where each guarantee applies |
+//! | [`view`] | what the observations have shown so far |
 //! | [`guarantee`] | the checked guarantees |
 //! | [`history`] | what the clients sent and received |
 //! | [`model`], [`generator`] | the reference model and the request generator |
-//! | [`api`] | the checkers that compare a history with the model |
-//! | [`invariants`] | checkers for internal state, such as votes and queues |
+//! | [`api`] | the functions that compare a history with the model |
 //! | [`causes`] | which failures each injected fault explains |
 //! | [`availability`] | whether a cluster serves under a persistent degradation |
 //! | [`diagnosis`] | whether the tools name the injected faults |
@@ -22,15 +23,21 @@
 pub mod api;
 pub mod availability;
 pub mod causes;
+mod checker;
+pub mod checkers;
 pub mod coverage;
 pub mod diagnosis;
 pub mod expectation;
 pub mod explanation;
 pub mod guarantee;
 pub mod history;
-pub mod invariants;
+pub mod member_set;
 pub mod model;
+pub mod observation;
+pub mod oracle;
 pub mod outcome;
+pub mod scope;
 pub mod trace;
+pub mod view;
 
 pub use kv_model::generator;

@@ -7,7 +7,7 @@
 //! | `supervisor` | restarts members that have exited |
 //! | `network` | what connects them |
 //! | `clients`, `caller` | who sends requests, and how each call enters the history |
-//! | `event_log`, `probes` | collect events and samples, and pass them to `sim/check` |
+//! | `event_log`, `probes` | pass events and samples to the oracle in `sim/check` |
 //!
 //! This crate is empty unless it is built with `--cfg madsim`, as `cargo sim` does.
 

@@ -1,9 +1,9 @@
-//! Restarts members as a service manager would, and checks that each exit has a cause.
+//! Restarts members as a service manager would, and tells the oracle about their exits.
 
 use crate::clients::membership;
-use crate::members::cluster::{self, Cluster, Stop, StopKind};
+use crate::members::cluster::{Cluster, Stop, StopKind};
 use crate::probes::durable_images;
-use sim_check::guarantee::Guarantee;
+use sim_check::observation::Observation;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -13,7 +13,7 @@ const DOWN_MS: u64 = 200;
 /// Restarts members whose process has exited, as systemd would. An exit that no disk fault, signal
 /// or membership change explains is a violation.
 pub async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
-    while let Some(mut stop) = stops.recv().await {
+    while let Some(stop) = stops.recv().await {
         let member = stop.member;
 
         // Ignore the exit if a fault has killed or restarted the member in the meantime.
@@ -32,7 +32,7 @@ pub async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop
         let is_awaited = std::mem::take(&mut cluster.state(member).is_exit_expected);
         if is_removed || is_awaited {
             cluster.state(member).exit_reason = Some(stop.reason);
-            event_log.lock().members[member].is_retired = true;
+            event_log.set_retired(member, true);
             cluster.kill_and_hold(member, /* power_cut */ false);
             continue;
         }
@@ -42,22 +42,19 @@ pub async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop
         if has_lost_data && !cluster.is_tolerated(&stop) {
             // An operator replaces this member once the cluster is healed.
             event_log.reach("log tail or vote lost");
-            event_log.lock().members[member].is_retired = true;
-            event_log.lock().healed_members.retain(|healed| *healed != member);
+            event_log.set_retired(member, true);
+            cluster.run_state().healed_members.retain(|healed| *healed != member);
             cluster.kill_and_hold(member, /* power_cut */ false);
             continue;
         }
 
         let is_requested = stop.kind == StopKind::Requested && cluster.state(member).is_terminated;
         let is_expected = is_requested || membership::may_join_later(&cluster, &stop);
-        if !cluster.is_tolerated(&stop) && !is_expected {
-            if cluster.plan().is_scripted {
-                stop.reason += "\n    hint: if the script expects this exit, call `wait_for_exit`";
-            }
-            cluster::report_spurious_exit(event_log, &stop);
+        let is_explained = is_expected || cluster.is_tolerated(&stop);
+        event_log.observe(Observation::Supervised { member, reason: &stop.reason, is_explained });
+        if !is_explained {
             continue;
         }
-        event_log.mark_exercised(Guarantee::NoSpuriousExit);
         if stop.kind == StopKind::Damage {
             event_log.reach("start failed on a read error");
         } else if !is_expected {

@@ -78,7 +78,7 @@ impl ControlledFaults {
 
         self.cluster.traffic_faults().clear();
         for member in self.cluster.current() {
-            if !self.cluster.event_log().lock().members[member].is_retired {
+            if !self.cluster.event_log().view().members[member].is_retired {
                 self.cluster.heal_member(member);
             }
         }

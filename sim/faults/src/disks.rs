@@ -110,7 +110,7 @@ fn fail(
 /// Stalls at least the syncs of `member`. If the plan has leases, a client probes them for
 /// `for_ms`.
 fn stall_syncs(cluster: &Cluster, member: usize, stalled: Stalled, for_ms: u64) -> Effect<'_> {
-    let was_leader = cluster.event_log().lock().members[member].is_leader;
+    let was_leader = cluster.event_log().view().members[member].is_leader;
     let stall = cluster.stall_disk(member, stalled);
 
     if for_ms > 0 && cluster.plan().workload.lease_clients > 0 {
@@ -122,7 +122,7 @@ fn stall_syncs(cluster: &Cluster, member: usize, stalled: Stalled, for_ms: u64) 
     }
 
     let note_election = cluster.undo(move |cluster| {
-        if was_leader && cluster.event_log().lock().last_elected() != Some(member) {
+        if was_leader && cluster.event_log().view().last_elected() != Some(member) {
             cluster.event_log().reach("elected while the leader's disk stalled");
         }
     });

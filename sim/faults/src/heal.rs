@@ -1,5 +1,5 @@
 //! Ends the faults on all members or on a quorum, depending on the plan's mode, and checks that the
-//! healed members recover. They are listed in `EventLog::healed_members`.
+//! healed members recover. They are listed in `RunState::healed_members`.
 
 use crate::corruption::memory;
 use crate::{clocks, partitions};
@@ -7,17 +7,17 @@ use detcd_proto::Error;
 use detcd_proto::etcdserverpb::HashKvRequest;
 use detcd_timeline::record::EventKind;
 use sim_check::causes::{Cause, Timing};
-use sim_check::guarantee::{Guarantee, Violation};
 use sim_check::history::calls::Request;
 use sim_check::history::rejections::error_of;
 use sim_check::history::requests;
+use sim_check::observation::{Goal, Observation};
 use sim_cluster::caller::Caller;
 use sim_cluster::clients::{membership, operator};
 use sim_cluster::members::cluster::Cluster;
 use sim_cluster::members::waiting::{agreed_leader, limit, wait_until};
 use sim_cluster::owned::AbortOnDrop;
 use sim_machine::random::SimRng;
-use sim_machine::time::{MILLISECOND, Nanos, SECOND};
+use sim_machine::time::{Nanos, SECOND};
 use sim_machine::timer;
 use sim_plan::fault::{Direction, Fault};
 use sim_plan::options::Mode;
@@ -39,24 +39,25 @@ pub async fn heal(cluster: &Cluster) {
     }
 
     // A member that got SIGTERM during the faults must finish its shutdown.
-    let until = event_log.now() + Timing::of(cluster.plan()).request_timeout;
+    let since = event_log.now();
+    let until = since + Timing::of(cluster.plan()).request_timeout;
     let exited_at = wait_until(cluster, until, POLL_INTERVAL, || {
         cluster.endpoints().iter().all(|member| !cluster.state(*member).is_terminated)
     })
     .await;
     if exited_at.is_none() {
-        event_log.fail(Guarantee::CleanExit, "a member did not exit after SIGTERM".into());
+        event_log.observe(Observation::TimedOut { goal: Goal::Shutdown, since });
     }
 
     require_eventually(cluster, "agree on a leader", agreed_leader).await;
 
-    // Corrupt memory gets extra time to be repaired. `report` fails the run if any is left.
+    // Corrupt memory gets extra time to be repaired.
     if cluster.has_fault(|fault| matches!(fault, Fault::CorruptMemory { .. })) {
         let healed = cluster.endpoints();
         let until = event_log.now() + limit(&cluster.plan().options) + CORRUPTION_MAX;
         wait_until(cluster, until, POLL_INTERVAL, || memory::is_over(cluster, &healed)).await;
-        memory::report(cluster, &healed);
-        event_log.mark_exercised(Guarantee::CorruptionContained);
+        memory::report_written_values(cluster, &healed);
+        event_log.observe(Observation::RepairTimeOver { members: &healed });
     }
     require_eventually(cluster, "catch up", has_caught_up).await;
     check_that_all_serve(cluster).await;
@@ -70,7 +71,7 @@ pub async fn heal(cluster: &Cluster) {
         })
         .await;
     }
-    event_log.mark_exercised(Guarantee::Liveness);
+    event_log.observe(Observation::Healed);
 }
 
 /// Replaces the members that have lost their logs, as an operator would. Their replacements must
@@ -82,21 +83,22 @@ pub async fn replace_halted_members(cluster: &Cluster) {
 
     let event_log = cluster.event_log();
     for member in cluster.current() {
-        let is_retired = event_log.lock().members[member].is_retired;
+        let is_retired = event_log.view().members[member].is_retired;
         if !is_retired || !cluster.is_corrupt(member) || event_log.has_violation() {
             continue;
         }
 
         let mut slots = cluster.plan().replacement_slots();
-        let slot = slots.find(|slot| event_log.lock().id_of(*slot).is_none());
+        let slot = slots.find(|slot| event_log.view().id_of(*slot).is_none());
         let slot = slot.expect("only a minority loses its logs");
+        let since = event_log.now();
         if !membership::replace_halted(cluster, member, slot).await {
-            let text = format!("m{member} has halted, and could not be replaced by m{slot}");
-            return event_log.fail(Guarantee::Liveness, text);
+            let goal = Goal::Replacement { member, slot };
+            return event_log.observe(Observation::TimedOut { goal, since });
         }
 
         event_log.end(Cause::Damage, 1 << member);
-        event_log.lock().healed_members.push(slot);
+        cluster.run_state().healed_members.push(slot);
         require_eventually(cluster, "catch up", has_caught_up).await;
         cluster.run_client(move |caller| probe(caller, slot)).await;
         event_log.reach("halted member replaced");
@@ -138,15 +140,15 @@ pub async fn wait_until_fault_free(cluster: &Cluster) {
 }
 
 /// Ends what the faults have left behind on the members that must work from now on. The first call
-/// of a run chooses these members, and stores them in the event log as `healed_members`.
+/// of a run chooses these members, and stores them as `healed_members`.
 fn end_faults(cluster: &Cluster) {
     let event_log = cluster.event_log();
     let mode = cluster.plan().mode;
-    let is_first = event_log.lock().healed_members.is_empty();
+    let is_first = cluster.run_state().healed_members.is_empty();
     let healed = if is_first { choose_members_to_heal(cluster) } else { cluster.endpoints() };
     event_log.line(format_args!("the faults are over; the healed set is {healed:?}"));
     event_log.add_to_timeline(None, || EventKind::Healed);
-    event_log.lock().healed_members.clone_from(&healed);
+    cluster.run_state().healed_members.clone_from(&healed);
 
     cluster.traffic_faults().clear();
     resume_all(cluster);
@@ -159,11 +161,11 @@ fn end_faults(cluster: &Cluster) {
     record_cold_reads(cluster);
 }
 
-/// Fails the run unless `is_done` becomes true for the healed members within the time limit of an
+/// Waits until `is_done` becomes true for the healed members, which may take as long as an
 /// election. `what` completes the sentence "the healed members did not ...".
 async fn require_eventually(
     cluster: &Cluster,
-    what: &str,
+    what: &'static str,
     is_done: fn(&Cluster, &[usize]) -> bool,
 ) {
     let since = cluster.event_log().now();
@@ -172,12 +174,7 @@ async fn require_eventually(
         is_done(cluster, &cluster.endpoints())
     });
     if done.await.is_none() {
-        let text = format!("the healed members did not {what} within {} ms", limit / MILLISECOND);
-        cluster.event_log().record_violation(Violation::new(
-            Guarantee::Liveness,
-            Some(since),
-            text,
-        ));
+        cluster.event_log().observe(Observation::TimedOut { goal: Goal::Recovery(what), since });
     }
 }
 
@@ -186,8 +183,7 @@ async fn require_eventually(
 async fn track_healed_members(cluster: Cluster) {
     loop {
         let healed = choose_members_to_heal(&cluster);
-        let before =
-            std::mem::replace(&mut cluster.event_log().lock().healed_members, healed.clone());
+        let before = std::mem::replace(&mut cluster.run_state().healed_members, healed.clone());
         for member in healed.iter().filter(|member| !before.contains(member)) {
             cluster.heal_member(*member);
         }
@@ -197,11 +193,12 @@ async fn track_healed_members(cluster: Cluster) {
 
 /// Retries a put and a read through `member` until both succeed, or it leaves the healed set. Early
 /// attempts may fail: requests that were lost during the faults can fill its queue, or keep its
-/// alarm up, until they time out. Fails the run if that takes too long.
+/// alarm up, until they time out.
 async fn probe(mut caller: Caller, member: usize) {
     let cluster = caller.cluster.clone();
     let plan = cluster.plan();
-    let until = cluster.event_log().now() + limit(&plan.options) + Timing::of(plan).request_timeout;
+    let since = cluster.event_log().now();
+    let until = since + limit(&plan.options) + Timing::of(plan).request_timeout;
     caller.timeout = Duration::from_secs(2);
 
     while cluster.endpoints().contains(&member) {
@@ -212,8 +209,8 @@ async fn probe(mut caller: Caller, member: usize) {
         let Err(status) = outcome else { return };
 
         if cluster.event_log().now() > until {
-            let text = format!("m{member} is not serving after healing: {}", status.message());
-            return cluster.event_log().fail(Guarantee::Liveness, text);
+            let goal = Goal::Serving { member, error: status.message() };
+            return cluster.event_log().observe(Observation::TimedOut { goal, since });
         }
         if error_of(&status) == Some(Error::NoSpace) {
             operator::free_space(&mut caller, member).await;
@@ -252,12 +249,12 @@ fn record_cold_reads(cluster: &Cluster) {
 /// Chooses the members that must work. In liveness mode this is some quorum; otherwise all
 /// members whose disks are not destroyed.
 fn choose_members_to_heal(cluster: &Cluster) -> Vec<usize> {
-    let event_log = cluster.event_log().lock();
-    let voters = event_log.voters();
+    let view = cluster.event_log().view();
+    let voters = view.voters();
     let quorum = voters.len() / 2 + 1;
     let mut alive = voters.clone();
-    alive.retain(|member| !event_log.members[*member].is_retired);
-    drop(event_log);
+    alive.retain(|member| !view.members[*member].is_retired);
+    drop(view);
 
     let plan = cluster.plan();
     match plan.mode {
@@ -304,15 +301,15 @@ fn disconnect_unhealed(cluster: &Cluster, healed: &[usize]) {
 
 /// Whether each of these members has applied all committed entries.
 fn has_caught_up(cluster: &Cluster, healed: &[usize]) -> bool {
-    let event_log = cluster.event_log().lock();
-    let committed = event_log.raft.highest_committed();
-    healed.iter().all(|member| event_log.members[*member].applied == committed)
+    let view = cluster.event_log().view();
+    let committed = view.log.commit_index;
+    healed.iter().all(|member| view.members[*member].applied == committed)
 }
 
 /// Whether a running member that is not in `healed` still believes that it is the leader.
 fn has_leader_outside(cluster: &Cluster, healed: &[usize]) -> bool {
-    let event_log = cluster.event_log().lock();
+    let view = cluster.event_log().view();
     (0..cluster.slot_count())
         .filter(|member| !healed.contains(member) && !cluster.is_paused(*member))
-        .any(|member| event_log.members[member].up && event_log.members[member].is_leader)
+        .any(|member| view.members[member].up && view.members[member].is_leader)
 }

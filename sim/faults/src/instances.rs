@@ -44,8 +44,8 @@ pub(crate) async fn aim(cluster: &Cluster, fault: &mut Fault) -> Result<Option<H
     }
 
     if settings.until_expiry {
-        let event_log = cluster.event_log().lock();
-        let ttls = event_log.leases.values().filter_map(|lease| lease.ttl);
+        let view = cluster.event_log().view();
+        let ttls = view.leases.values().filter_map(|lease| lease.ttl);
         settings.for_ms += 1_000 * ttls.filter(|ttl| *ttl <= AWAITED_TTL_MAX).max().unwrap_or(0);
     }
     *fault = effect.with(settings);

@@ -4,7 +4,7 @@ use crate::{Effect, ms, sleep_ms};
 use detcd_server::Server;
 use sim_check::causes::Cause;
 use sim_check::causes::ledger::ALL;
-use sim_check::guarantee::Guarantee;
+use sim_check::observation::Observation;
 use sim_cluster::clients::burst;
 use sim_cluster::event_log::SharedEventLog;
 use sim_cluster::launcher::{Launch, Observer};
@@ -154,7 +154,7 @@ fn replace_with_impostor(cluster: &Cluster, member: usize) -> Undo {
     machine.kill_on_drop().and(redirect).and(down)
 }
 
-/// Checks that a process with a wrong token stays at revision 1, unless it forms its own cluster.
+/// Watches a process with a wrong token, which stays at revision 1 unless it forms its own cluster.
 #[derive(Clone)]
 struct Impostor {
     member: usize,
@@ -171,8 +171,7 @@ impl Observer for Impostor {
             while is_alone || handle.state.read().store.revision() == 1 {
                 sleep_ms(100).await;
             }
-            let text = format!("a process with a wrong token got the data of m{member}");
-            event_log.fail(Guarantee::MembershipSafety, text);
+            event_log.observe(Observation::ImpostorGotData { member });
         });
     }
 }

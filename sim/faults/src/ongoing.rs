@@ -184,7 +184,7 @@ impl Faults {
 
     /// Turns the permanent downtime of a member that has exited into a fault that can end.
     pub fn restart_when_healed(&self, member: usize) {
-        self.cluster.event_log().lock().members[member].is_retired = false;
+        self.cluster.event_log().set_retired(member, false);
         self.cluster.state(member).exit_reason = None;
 
         let fault = Fault::Terminate { target: Target::Member(member), signals: 1, down_ms: 0 };
@@ -202,7 +202,7 @@ impl Faults {
         }
 
         // The supervisor holds down a member that has exited.
-        cluster.event_log().lock().members[member].is_retired = false;
+        cluster.event_log().set_retired(member, false);
         let has_exited = cluster.state(member).exit_reason.take().is_some();
         if has_exited {
             cluster.release(member);

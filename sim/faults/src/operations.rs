@@ -96,8 +96,8 @@ async fn change_build(cluster: &Cluster, is_old: bool, gap_ms: u64) {
 fn may_roll_back(cluster: &Cluster) -> bool {
     let plan = cluster.plan();
     let now = cluster.event_log().now();
-    let event_log = cluster.event_log().lock();
-    let is_recent = event_log.upgraded_at.is_none_or(|at| now - at < SECOND);
-    let is_old = event_log.cluster_feature_version == Some(plan.options.old_feature_version);
+    let is_recent = cluster.event_log().lock().upgraded_at.is_none_or(|at| now - at < SECOND);
+    let is_old = cluster.event_log().view().cluster_feature_version
+        == Some(plan.options.old_feature_version);
     is_old && is_recent && plan.workload.fuzz_clients == 0 && !plan.changes_members()
 }

@@ -97,7 +97,7 @@ async fn lag(cluster: &Cluster, from: usize, to: usize, for_ms: u64) {
         return;
     }
 
-    let follower = if cluster.event_log().lock().members[from].is_leader { to } else { from };
+    let follower = if cluster.event_log().view().members[from].is_leader { to } else { from };
     stale_read_probe::send(cluster, follower, for_ms);
     let _cut = cluster.cut(cluster.member_links(&[(from, to)]));
     sleep_ms(for_ms).await;
@@ -107,7 +107,7 @@ async fn lag(cluster: &Cluster, from: usize, to: usize, for_ms: u64) {
 /// that it leads after it was replaced. Meanwhile clients read from it and renew a lease there.
 async fn stale_leader(cluster: &Cluster, member: usize, per_mille: u64, for_ms: u64) {
     let event_log = cluster.event_log();
-    let was_leader = event_log.lock().members[member].is_leader;
+    let was_leader = event_log.view().members[member].is_leader;
 
     let _slow_clock = clocks::set_rate(cluster, member, per_mille);
     stale_read_probe::send(cluster, member, for_ms);
@@ -115,7 +115,7 @@ async fn stale_leader(cluster: &Cluster, member: usize, per_mille: u64, for_ms: 
     let _cut = isolate(cluster, member, Direction::Both);
     sleep_ms(for_ms).await;
 
-    if was_leader && event_log.lock().last_elected() != Some(member) {
+    if was_leader && event_log.view().last_elected() != Some(member) {
         event_log.reach("leader replaced while stale");
     }
 }
@@ -138,7 +138,7 @@ async fn late_responses(
 
     // Without heartbeats, the others elect a new leader and accept new writes.
     let _outbound_cut = isolate(cluster, member, Direction::Out);
-    let revision = cluster.event_log().lock().acknowledged_revision;
+    let revision = cluster.event_log().view().acknowledged_revision;
     while !is_superseded(cluster, member, revision) && cluster.event_log().now() < until {
         sleep_ms(cluster.plan().options.heartbeat_ms).await;
     }
@@ -151,8 +151,8 @@ async fn late_responses(
 
 /// Whether `leader` has been replaced, and a client has seen a revision above `revision`.
 fn is_superseded(cluster: &Cluster, leader: usize, revision: i64) -> bool {
-    let event_log = cluster.event_log().lock();
-    event_log.last_elected() != Some(leader) && event_log.acknowledged_revision > revision
+    let view = cluster.event_log().view();
+    view.last_elected() != Some(leader) && view.acknowledged_revision > revision
 }
 
 /// Makes the leader `member` transfer leadership, and cuts its inbound links before it can learn
@@ -172,7 +172,7 @@ async fn isolate_after_transfer(cluster: &Cluster, member: usize, inbound_cut_ms
 
     // The member may have crashed or lost leadership, for example during the sleep above.
     let Some(server) = cluster.server(member) else { return };
-    if !event_log.lock().members[member].is_leader {
+    if !event_log.view().members[member].is_leader {
         return;
     }
 
@@ -190,7 +190,7 @@ async fn isolate_after_transfer(cluster: &Cluster, member: usize, inbound_cut_ms
     tokio::time::sleep(Duration::from_micros(cluster.plan().options.latency_us.0)).await;
     let _cut = isolate(cluster, member, Direction::In);
     sleep_ms(inbound_cut_ms).await;
-    if event_log.lock().last_elected() != Some(member) {
+    if event_log.view().last_elected() != Some(member) {
         event_log.reach("leader replaced while its inbound links were cut");
     }
 }

@@ -36,10 +36,9 @@ pub fn examine(outage: &Outage) -> Examination {
 /// Runs the plan's clients and faults, and fetches the recordings at both `examined_at_ms`.
 async fn simulate(Outage { plan, examined_at_ms, .. }: Outage) -> Examination {
     let ids = cluster::ids(&plan.options);
-    let event_log =
-        SharedEventLog::new(ids, plan.slots_with_disaster(), /* keep_trace */ false);
+    let event_log = SharedEventLog::new(&plan, ids, /* keep_trace */ false);
     let (cluster, _stops) = Cluster::start(&plan, &event_log);
-    event_log.lock().phase_end = plan.duration_ms * MILLISECOND;
+    cluster.run_state().phase_end = plan.duration_ms * MILLISECOND;
     clients::start(&cluster);
 
     let faults = schedule::run_actions(&cluster, &plan.actions, 0, plan.duration_ms);
@@ -91,7 +90,7 @@ async fn report_status(mut caller: Caller, member: usize) {
     caller.timeout = REQUEST_TIMEOUT;
     let text = match caller.call(member, Request::Status(Default::default())).await {
         Ok(Response::Status(StatusResponse { leader, raft_term, raft_index, errors, .. })) => {
-            let leader = caller.event_log().lock().ids.get(&leader).copied();
+            let leader = caller.event_log().view().ids.get(&leader).copied();
             let leader = leader.map_or("none".to_string(), |leader| format!("m{leader}"));
             format!("leader {leader}, term {raft_term}, index {raft_index}, errors {errors:?}")
         }

@@ -57,8 +57,7 @@ pub(crate) async fn run(cluster: Cluster) {
 /// numbers in the timeline from `first_number` on.
 async fn run_phase(cluster: &Cluster, duration_ms: u64, actions: &[Action], first_number: usize) {
     let sim = cluster.internals();
-    let event_log = sim.event_log();
-    event_log.lock().phase_end = event_log.now() + duration_ms * MILLISECOND;
+    sim.run_state().phase_end = sim.event_log().now() + duration_ms * MILLISECOND;
     clients::start(sim);
     for _ in 0..sim.plan().workload.racing_clients {
         // An action that waits for an event has no known time to race against.

@@ -1,5 +1,6 @@
 //! The machine on which a user's application runs, and its channel to the cluster.
 
+use crate::assertions::Assertions;
 use crate::time::secs;
 use detcd_env::escape::printable;
 use detcd_env::locks::Mutex;
@@ -9,6 +10,8 @@ use futures::future::LocalBoxFuture;
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
 use sim_check::guarantee::Guarantee;
+use sim_check::observation::Observation;
+use sim_check::scope::RunKind;
 use sim_cluster::caller::Caller;
 use sim_cluster::launcher::logs;
 use sim_cluster::members::cluster::Cluster as SimCluster;
@@ -67,7 +70,7 @@ impl AppMachine {
         let event_log = sim.event_log();
         let client = Caller::new(sim).client;
         let node = sim.client_node(client).id();
-        event_log.lock().has_application = true;
+        event_log.observe(Observation::KindChanged(RunKind::Application));
         logs::trace_application(event_log, node, client);
         watchdog::arm(event_log.now() / SECOND);
 

@@ -202,7 +202,7 @@ impl Client {
         let member = self.choose_member().await?;
         let client = self.via(member);
 
-        let has_root = self.cluster.sim.event_log().lock().root_password.is_some();
+        let has_root = self.cluster.sim.run_state().root_password.is_some();
         if has_root && matches!(self.login, Login::Root) {
             client.call(pb::MemberListRequest { linearizable: false }).await?;
         }

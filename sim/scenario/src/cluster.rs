@@ -1,6 +1,7 @@
 //! The handle through which a script observes the cluster and runs concurrent tasks.
 
 use crate::app_machine::AppMachine;
+use crate::assertions::Assertions;
 use crate::machine::Machine;
 use crate::time::{DEFAULT_TIMEOUT, expect_within, millis, poll, sleep, timeout, until};
 use futures::FutureExt;
@@ -80,7 +81,7 @@ impl Cluster {
     #[track_caller]
     pub fn id(&self, member: Member) -> u64 {
         self.check_member(member);
-        let id = self.sim.event_log().lock().id_of(member);
+        let id = self.sim.event_log().view().id_of(member);
         id.expect("the member should have been added")
     }
 
@@ -100,10 +101,10 @@ impl Cluster {
 
     /// The running leader that a quorum recognizes at this moment, if any.
     pub fn current_leader(&self) -> Option<Member> {
-        let event_log = self.sim.event_log().lock();
-        let leader = event_log.last_elected()?;
-        let voters = event_log.voters();
-        let views = &event_log.members;
+        let view = self.sim.event_log().view();
+        let leader = view.last_elected()?;
+        let voters = view.voters();
+        let views = &view.members;
 
         let supporters = voters.iter().filter(|voter| views[**voter].leader == Some(leader));
         let has_quorum = supporters.count() > voters.len() / 2;
@@ -112,8 +113,7 @@ impl Cluster {
 
     /// The term of the most recently elected leader.
     pub fn term(&self) -> u64 {
-        let event_log = self.sim.event_log().lock();
-        event_log.history.leaders.keys().next_back().copied().unwrap_or(0)
+        self.sim.event_log().view().last_term()
     }
 
     /// Everything that a member has logged so far, across restarts, as one JSON object per line.

@@ -205,17 +205,17 @@ impl Cluster {
     fn has_recovered(&self) -> bool {
         let condition = self.sim.event_log().condition();
         let mut members = self.members();
-        members.retain(|member| !self.sim.event_log().lock().members[*member].is_retired);
+        members.retain(|member| !self.sim.event_log().view().members[*member].is_retired);
         if members.is_empty() || !agreed_leader(&self.sim, &members) {
             return false;
         }
 
-        let event_log = self.sim.event_log().lock();
-        let committed = event_log.raft.highest_committed();
+        let view = self.sim.event_log().view();
+        let committed = view.log.commit_index;
         members.iter().all(|member| {
             // The ledger never considers a learner healthy, nor a member with latent corruption.
-            if condition.damaged != 0 || !event_log.voters().contains(member) {
-                return event_log.members[*member].applied == committed;
+            if condition.damaged != 0 || !view.voters().contains(member) {
+                return view.members[*member].applied == committed;
             }
             condition.is_fault_free(*member)
         })

@@ -1,7 +1,7 @@
 //! Inspecting and damaging individual files on a member's disk.
 
 use crate::cluster::{Cluster, Member};
-use sim_check::invariants::raft::Fact;
+use sim_check::observation::Fact;
 use sim_cluster::directories::{DATA_DIR, checkpoint_dir, wal_dir};
 use sim_machine::disk::SimDisk;
 use std::path::{Path, PathBuf};

@@ -21,6 +21,7 @@
 
 mod app_machine;
 mod application;
+mod assertions;
 mod auth;
 mod client;
 mod cluster;
@@ -77,6 +78,7 @@ pub mod plan {
 /// What `sim/runner` needs beyond the public API, to run a plan as a script.
 #[doc(hidden)]
 pub mod internals {
+    pub use crate::assertions::Assertions;
     pub use crate::post_heal::run_labeled;
     pub use crate::rollback::check as check_rollback;
     pub use crate::run::{Script, run};

@@ -39,7 +39,7 @@ impl Client {
     #[track_caller]
     fn add(&self, member: Member, is_learner: bool) -> impl Future<Output = Result<(), Error>> {
         self.cluster.check_member(member);
-        let is_removed = self.cluster.sim.event_log().lock().is_removed(member);
+        let is_removed = self.cluster.sim.event_log().view().is_removed(member);
         assert!(!is_removed, "m{member} was removed; add one of the `spare_members` instead");
 
         let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(member)], is_learner };

@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, Member};
 use crate::time::poll;
 use detcd_env::ProcessSignal;
-use sim_check::invariants::raft::Fact;
+use sim_check::observation::Fact;
 use sim_cluster::directories::{DATA_DIR, checkpoint_dir, wal_dir};
 use sim_cluster::members::copies::{self, CopyKind};
 use sim_machine::disk::SimDisk;
@@ -19,7 +19,7 @@ impl Cluster {
     #[track_caller]
     pub fn is_running(&self, member: Member) -> bool {
         self.check_member(member);
-        self.sim.event_log().lock().members[member].up
+        self.sim.event_log().view().members[member].up
     }
 
     /// Sends SIGTERM to a member and waits for it to exit. [`restart`](Self::restart) and
@@ -189,7 +189,7 @@ impl Cluster {
         let event_log = self.sim.event_log();
         event_log.line(format_args!("m{member} disk is {description}"));
         event_log.fact(member, Fact::Damaged);
-        event_log.lock().members[member].is_retired = true;
+        event_log.set_retired(member, true);
     }
 }
 

@@ -8,6 +8,7 @@
 //! The other checks after healing are in `sim/runner`. This one also completes a `Fault::Rollback`
 //! that a scenario has injected.
 
+use crate::assertions::Assertions;
 use crate::cluster::{Cluster, Member};
 use crate::processes::DiskCopy;
 use crate::time::timeout;
@@ -45,7 +46,7 @@ pub async fn check(cluster: &Cluster) {
     if !agreed_leader(sim, &all) {
         return;
     }
-    let Some(leader) = sim.event_log().lock().members[0].leader else { return };
+    let Some(leader) = sim.event_log().view().members[0].leader else { return };
     let follower = all.iter().find(|member| has_copy(sim, **member) && **member != leader);
     let Some(&follower) = follower else { return };
 
@@ -101,13 +102,13 @@ async fn execute(
     let client = cluster.client(leader).with_timeout(time_limit(cluster));
 
     // Commit some writes on a bare quorum that includes the follower.
-    let term = event_log.lock().members[leader].term;
+    let term = event_log.view().members[leader].term;
     for member in down {
         cluster.crash(*member);
     }
     for number in 0..WRITES {
         let is_done = client.put(KEY, format!("{UNIQUE}{KEY}-{number}")).await.is_ok();
-        if !is_done || event_log.lock().members[leader].term != term {
+        if !is_done || event_log.view().members[leader].term != term {
             return Ok(());
         }
     }
@@ -116,7 +117,7 @@ async fn execute(
     let Some(copy) = sim.state(follower).copy.take() else { return Ok(()) };
     lose_entries(cluster, follower, &DiskCopy(copy));
     if !starts_and_exits(cluster, follower).await {
-        let leader_message_term = event_log.lock().members[follower].leader_message_term;
+        let leader_message_term = event_log.view().members[follower].leader_message_term;
         if leader_message_term == term {
             return Err(RecoveryError::LossNotNoticed(follower));
         }
@@ -137,7 +138,7 @@ async fn execute(
     }
 
     cluster.restart(leader);
-    event_log.lock().healed_members.retain(|member| *member != follower);
+    sim.run_state().healed_members.retain(|member| *member != follower);
     wait_for_leader(sim, &sim.endpoints()).await;
     heal::replace_halted_members(sim).await;
 

@@ -32,8 +32,7 @@ pub fn run(plan: &Plan, keep_trace: bool, script: &Script<'_>) -> Outcome {
     // Keep the event log outside of the runtime, so that its trace survives a server's panic.
     let kept = OnceCell::new();
     let simulation = async {
-        let slots = plan.slots_with_disaster();
-        let event_log = SharedEventLog::new(ids(&plan.options), slots, keep_trace);
+        let event_log = SharedEventLog::new(plan, ids(&plan.options), keep_trace);
         simulate(plan, kept.get_or_init(|| event_log), script).await
     };
 
@@ -62,9 +61,7 @@ async fn simulate(plan: &Plan, event_log: &SharedEventLog, script: &Script<'_>) 
         () = event_log.wait_for_violation() => {}
         () = cluster.report_panic(script(cluster.clone())) => {}
     }
-    if !event_log.lock().is_checked {
-        verdict::check_history(&sim);
-    }
+    event_log.check_history();
     drop(monitors);
     let outcome = verdict::outcome(&sim);
 

@@ -34,15 +34,15 @@ pub(crate) async fn send(
         _ => None,
     };
     if result.is_ok() && root_password.is_some() {
-        caller.event_log().lock().root_password = root_password;
+        caller.cluster.run_state().root_password = root_password;
     }
     result
 }
 
 /// Records the leadership transfer or the reconnection that an operator's request causes.
 fn expect_disruption(event_log: &SharedEventLog, request: &Request) {
-    let leader = event_log.lock().last_elected();
-    let member_with_id = |id: u64| event_log.lock().ids.get(&id).copied();
+    let leader = event_log.view().last_elected();
+    let member_with_id = |id: u64| event_log.view().ids.get(&id).copied();
 
     match request {
         Request::MoveLeader(_) => event_log.add_cause(Cause::OperatorTransfer, ALL),

@@ -44,8 +44,8 @@ impl Client {
         let index = image.iter().flatten().next().map_or(0, |image| image.index);
         images::record(event_log, member, started_at, image);
 
-        let history = Arc::new(event_log.lock().history.log_up_to(index));
-        let root_password = event_log.lock().root_password.clone();
+        let history = Arc::new(event_log.view().history.log_up_to(index));
+        let root_password = self.cluster.sim.run_state().root_password.clone();
         Ok(Snapshot { file, history, root_password })
     }
 }
@@ -65,16 +65,16 @@ impl Cluster {
         script::stop_load(sim).await;
         self.end_faults().await;
 
-        let voters = sim.event_log().lock().voters();
+        let voters = sim.event_log().view().voters();
         for member in self.members() {
             self.crash(member);
-            sim.event_log().lock().members[member].is_retired = true;
+            sim.event_log().set_retired(member, true);
         }
         script::check_history(sim).await;
 
         let restored = replace_data(sim, &voters, &snapshot.file, snapshot.history.clone()).await;
         restored.expect("restore failed");
-        sim.event_log().lock().root_password.clone_from(&snapshot.root_password);
+        sim.run_state().root_password.clone_from(&snapshot.root_password);
 
         for voter in voters {
             self.restart(voter);

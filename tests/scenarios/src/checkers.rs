@@ -1,6 +1,8 @@
 //! Tests of the scenario harness itself: what must fail does, with a useful report.
 
 use sim_check::history::calls::Request;
+use sim_check::history::rejections::NOT_SENT;
+use sim_check::observation::Observation;
 use sim_scenario::*;
 use std::panic::catch_unwind;
 use std::path::Path;
@@ -16,9 +18,10 @@ fn stale_read_fails_without_an_assertion() {
         cluster.client(2).get_serializable("k").await.unwrap();
 
         // Plant the bug: record the stale response as that of a linearizable read.
-        let mut event_log = cluster.internals().event_log().lock();
-        let read = &mut event_log.history.calls.last_mut().unwrap().request;
-        *read = Request::Range(pb::RangeRequest { key: "k".into(), ..Default::default() });
+        let event_log = cluster.internals().event_log();
+        let mut read = event_log.view().history.calls.last().unwrap().clone();
+        read.request = Request::Range(pb::RangeRequest { key: "k".into(), ..Default::default() });
+        event_log.observe(Observation::Called(read));
     });
 }
 
@@ -29,8 +32,11 @@ fn write_that_is_applied_twice_fails_without_an_assertion() {
         cluster.client(0).put("k", "v").await.unwrap();
         cluster.client(0).put("k", "v").await.unwrap();
 
-        // Plant the bug: forget that the client sent the second put.
-        cluster.internals().event_log().lock().history.calls.pop();
+        // Plant the bug: claim that the second put never reached the member.
+        let event_log = cluster.internals().event_log();
+        let context = event_log.view().history.calls.last().unwrap().context.clone();
+        let number = context.number.unwrap();
+        event_log.record_return(number, context, &Err(tonic::Status::unavailable(NOT_SENT)));
     });
 }
 

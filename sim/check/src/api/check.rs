@@ -10,11 +10,12 @@ use crate::history::calls::{Request, Response};
 use crate::history::rejections::rejection;
 use crate::history::rejections::{has_no_effect, is_error};
 use crate::history::{Call, Context, History, Limits};
-use crate::invariants::raft::has;
+use crate::member_set::has;
 use crate::model::callers::identify;
 use crate::model::validation;
 use crate::model::validation::as_op;
 use crate::model::{Expected, Identity, LoggedWrite, Model, State, flatten, is_local, needs_space};
+use crate::scope::ClientKind;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -741,7 +742,8 @@ impl<'h> Checker<'h> {
     /// Checks that each attempt of a write is applied at most once, and a rejected one never.
     fn check_applied_at_most_once(&self) -> Result<(), Violation> {
         // A script chooses its own values, so its writes are identified by the whole request.
-        let scripted = self.history.calls.iter().filter(|call| call.context.is_scripted);
+        let scripted =
+            self.history.calls.iter().filter(|call| call.context.kind == ClientKind::Script);
         let scripted: BTreeSet<Bytes> =
             scripted.filter_map(|call| encoded_write(&call.request)).collect();
         let identity = |request: &Request| match unique_value(request) {

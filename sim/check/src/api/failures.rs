@@ -8,8 +8,9 @@ use crate::guarantee::{DETAILS, Guarantee, Violation};
 use crate::history::calls::{Request, Response};
 use crate::history::rejections::{NOT_SENT, has_no_effect, is_error};
 use crate::history::{CLIENT_TIMED_OUT, Call, Context, History, Stream};
-use crate::invariants::raft::has;
+use crate::member_set::has;
 use crate::model::{is_local, only_reads};
+use crate::scope::ClientKind;
 use detcd_proto::Error;
 use sim_machine::time::{MILLISECOND, Nanos, SECOND};
 use sim_plan::options::Options;
@@ -23,11 +24,15 @@ const TIMED_PUTS_MIN: usize = 10;
 /// Minimum size charged for a write in the member's queue.
 const WRITE_BYTES_MIN: usize = 1 << 10;
 
+/// Whether a guarantee applies to the calls of a kind of client.
+type Applies<'a> = dyn Fn(Guarantee, ClientKind) -> bool + 'a;
+
 /// Compares the errors and latencies of calls with the faults that were active during them.
 struct Checker<'a> {
     options: &'a Options,
     history: &'a History,
     conditions: &'a Conditions,
+    applies: &'a Applies<'a>,
 }
 
 /// Checks that no call or watch stream failed, and no call was slow, without an injected fault that
@@ -35,13 +40,14 @@ struct Checker<'a> {
 ///
 /// # Errors
 /// Returns a violation for the first unexplained failure or delay.
-pub fn check(
+pub(crate) fn check(
     options: &Options,
     history: &History,
     conditions: &Conditions,
+    applies: &Applies<'_>,
     coverage: &mut Coverage,
 ) -> Result<(), Violation> {
-    let checker = Checker { options, history, conditions };
+    let checker = Checker { options, history, conditions, applies };
     for call in &history.calls {
         checker.check_call(call, coverage)?;
     }
@@ -83,18 +89,15 @@ impl Checker<'_> {
             return Ok(());
         }
 
-        // A script asserts on its own errors and latencies. It may provoke either on purpose, for
-        // example with a huge value, or by asking a follower to transfer leadership.
-        if call.context.is_scripted {
-            return Ok(());
-        }
-
         let is_degraded = self.conditions.during(time).any(|condition| condition.is_degraded);
         let guarantee = if is_balanced && is_degraded {
             Guarantee::LoadBalancing
         } else {
             Guarantee::SteadyStateAvailability
         };
+        if !(self.applies)(guarantee, call.context.kind) {
+            return Ok(());
+        }
         if call.error().is_some_and(|text| !self.explains(call, text)) {
             return Err(call.violation(guarantee, "no fault explains the failure"));
         }
@@ -266,7 +269,7 @@ impl Checker<'_> {
         for call in &self.history.calls {
             let time = call.context.time();
             if matches!(call.response(), Some(Response::Put(_)))
-                && !call.context.is_scripted
+                && (self.applies)(Guarantee::TimelyWrites, call.context.kind)
                 && self.conditions.is_fault_free(call.context.member, time.clone())
                 && self.queued_before(call) == 0
             {

@@ -11,7 +11,7 @@
 //! log agrees with the order observed by clients.
 
 pub mod check;
-pub mod failures;
+pub(crate) mod failures;
 mod headers;
 mod images;
 mod leases;

@@ -1,7 +1,7 @@
 //! Which failures the injected faults make acceptable at each moment of a run.
 
 use crate::causes::Timing;
-use crate::invariants::raft::{MemberSet, each, has};
+use crate::member_set::{MemberSet, each, has};
 use sim_machine::time::Nanos;
 use std::ops::Range;
 
@@ -57,6 +57,11 @@ pub struct Conditions {
 }
 
 impl Conditions {
+    /// For a run that records no causes. It has no periods, not even a fault-free one.
+    pub(crate) fn unknown(timing: Timing) -> Conditions {
+        Conditions { timing, periods: Vec::new() }
+    }
+
     /// The periods that overlap `time`, clipped to it, each with its condition.
     fn parts(&self, time: Range<Nanos>) -> impl Iterator<Item = (Range<Nanos>, &Condition)> {
         let Range { start, end } = time;

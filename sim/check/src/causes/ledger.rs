@@ -3,7 +3,7 @@
 use crate::causes::conditions::{Condition, Conditions, Leadership};
 use crate::causes::{Cause, Timing, Tolerance};
 use crate::guarantee::{Guarantee, Violation};
-use crate::invariants::raft::{MemberSet, each, has};
+use crate::member_set::{MemberSet, each, has};
 use sim_machine::time::{MILLISECOND, Nanos};
 use std::collections::BTreeSet;
 
@@ -60,12 +60,10 @@ pub struct Ledger {
     /// Whether a leader that had to be replaced was replaced at least once.
     pub has_seen_failover: bool,
     /// The first failover that took too long.
-    pub late_failover: Option<Violation>,
+    pub(crate) late_failover: Option<Violation>,
     /// The last time at which any cause was ongoing, or a link was recovering from a cut.
     pub last_fault_at: Nanos,
     items: Vec<Item>,
-    /// The number of calls of `hold` so far.
-    holds: u64,
     now: Nanos,
     voters: MemberSet,
     /// The member that was elected last, and whether it still leads.
@@ -87,12 +85,6 @@ pub struct Ledger {
     /// The links, as (sender, receiver), that were cut and have delivered nothing since. Repeated
     /// cuts prolong the retransmission backoff, which can then outlast the last cut's grace period.
     stalled_links: BTreeSet<(usize, usize)>,
-}
-
-/// A cause that [`Ledger::hold`] has recorded.
-pub struct Held {
-    /// An end in the far future that no other cause has.
-    until: Nanos,
 }
 
 /// An automatic leadership transfer that has not led to an election yet.
@@ -163,16 +155,15 @@ impl Ledger {
     }
 
     /// Records a cause whose duration is not known yet. Unlike with `begin`, overlapping causes
-    /// stay separate: each needs its own `release`.
-    pub fn hold(&mut self, cause: Cause, members: MemberSet) -> Held {
-        self.holds += 1;
-        let until = Nanos::MAX - self.holds;
-        self.add_cause(cause, members, until - self.now);
-        Held { until }
+    /// stay separate: each has its own `number`, and needs its own `release`.
+    pub fn hold(&mut self, number: u64, cause: Cause, members: MemberSet) {
+        // The end is in the far future, and identifies the cause.
+        self.add_cause(cause, members, Nanos::MAX - number - self.now);
     }
 
     /// Ends a cause that `hold` has recorded, after a further `lasts`.
-    pub fn release(&mut self, Held { until }: Held, lasts: Nanos) {
+    pub fn release(&mut self, number: u64, lasts: Nanos) {
+        let until = Nanos::MAX - number;
         let item = self.items.iter_mut().find(|item| item.until == Some(until));
         item.expect("the cause should be held").until = Some(self.now + lasts);
     }
@@ -218,13 +209,21 @@ impl Ledger {
     ///
     /// The `availability` mode checks when a transfer is required, and who may succeed the leader.
     pub fn begin_transfer(&mut self, leader: usize, successor: usize, timeout: Nanos) -> bool {
-        let is_justified =
-            self.may_wait_for_disk(leader, timeout) || self.may_have_lost_voter(leader, successor);
+        let is_justified = self.justifies_transfer(leader, successor, timeout);
         if is_justified {
             self.transfer = Some(Transfer { successor, since: self.now });
             self.add_cause(Cause::RecentTransfer, ALL, 0);
         }
         is_justified
+    }
+
+    pub(crate) fn justifies_transfer(
+        &self,
+        leader: usize,
+        successor: usize,
+        timeout: Nanos,
+    ) -> bool {
+        self.may_wait_for_disk(leader, timeout) || self.may_have_lost_voter(leader, successor)
     }
 
     /// Records that a message from `sender` has reached `receiver`.

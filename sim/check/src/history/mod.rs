@@ -9,6 +9,7 @@ pub use kv_model::{calls, requests};
 use crate::guarantee::{DETAILS, Guarantee, Violation};
 use crate::history::calls::{Request, Response};
 use crate::history::rejections::rejection;
+use crate::scope::ClientKind;
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::WatchResponse;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
@@ -149,8 +150,7 @@ pub struct Context {
     /// A token that is unused for this long must have expired. `None` if wall clocks have jumped.
     pub token_idle_max: Option<Nanos>,
     pub window: Window,
-    /// A scenario's script sent the request.
-    pub is_scripted: bool,
+    pub kind: ClientKind,
     /// The member's own limits, in a scenario. Otherwise all members have `History::limits`.
     pub limits: Option<Limits>,
 }

@@ -27,6 +27,7 @@ use sim_check::history::calls::{Request, Response};
 use sim_check::history::rejections::{NOT_SENT, rejection};
 use sim_check::history::{CLIENT_TIMED_OUT, Context, Token};
 use sim_check::history::{calls, requests};
+use sim_check::scope::ClientKind;
 use sim_machine::random::SimRng;
 use sim_machine::time::{MILLISECOND, Nanos};
 use sim_machine::timer;
@@ -72,8 +73,7 @@ pub struct Caller {
     until: Nanos,
     /// Set for the requests of a script. Other clients choose their metadata at random.
     scripted: Option<Metadata>,
-    /// Whether its owner checks the errors and latencies of its requests, instead of the checkers.
-    is_exempt: bool,
+    kind: ClientKind,
     channels: BTreeMap<usize, Channel>,
     /// Shared among the requests of a script's client.
     balancer: Arc<Mutex<Balancer>>,
@@ -112,7 +112,7 @@ impl Caller {
     pub fn numbered(cluster: &Cluster, client: u64) -> Caller {
         let plan = cluster.plan();
         let mut generator = Generator::new(plan.seed, client, &plan.workload);
-        generator.revision = cluster.event_log().lock().acknowledged_revision;
+        generator.revision = cluster.event_log().view().acknowledged_revision;
 
         Caller {
             cluster: cluster.clone(),
@@ -123,7 +123,7 @@ impl Caller {
             timeout: Duration::from_millis(plan.workload.timeout_ms),
             until: cluster.phase_end(),
             scripted: None,
-            is_exempt: false,
+            kind: ClientKind::Workload,
             channels: BTreeMap::new(),
             balancer: Arc::default(),
             endpoints: None,
@@ -149,10 +149,10 @@ impl Caller {
 
     /// A caller for one request of a script, with this caller's number and connection.
     pub fn scripted(&mut self, member: usize, metadata: Metadata) -> Caller {
-        self.event_log().lock().scripted_requests += 1;
+        self.cluster.run_state().scripted_requests += 1;
         Caller {
             scripted: Some(metadata),
-            is_exempt: self.cluster.plan().is_scripted,
+            kind: self.kind_of_script(),
             channels: [(member, self.channel(member))].into(),
             ..Caller::numbered(&self.cluster, self.client)
         }
@@ -160,14 +160,19 @@ impl Caller {
 
     /// Like `scripted`, for a request that may go to any of `endpoints`.
     pub fn scripted_balanced(&self, endpoints: &[usize], metadata: Metadata) -> Caller {
-        self.event_log().lock().scripted_requests += 1;
+        self.cluster.run_state().scripted_requests += 1;
         Caller {
             scripted: Some(metadata),
-            is_exempt: self.cluster.plan().is_scripted,
+            kind: self.kind_of_script(),
             balancer: self.balancer.clone(),
             endpoints: Some(endpoints.to_vec()),
             ..Caller::numbered(&self.cluster, self.client)
         }
+    }
+
+    /// The scripts of a plan are part of its workload, and provoke no errors on purpose.
+    fn kind_of_script(&self) -> ClientKind {
+        if self.cluster.plan().is_scripted { ClientKind::Script } else { ClientKind::Workload }
     }
 
     /// Closes all connections.
@@ -202,7 +207,7 @@ impl Caller {
         Caller {
             channels,
             scripted,
-            is_exempt: true,
+            kind: ClientKind::Script,
             ..Caller::numbered(&self.cluster, self.client)
         }
     }
@@ -378,12 +383,12 @@ impl Caller {
         let (Login::Root, Err(status)) = (&self.login, outcome) else { return false };
         match rejection(status.message()) {
             Some(Error::UserEmpty | Error::InvalidAuthToken) => {
-                let password = self.event_log().lock().root_password.clone();
+                let password = self.cluster.run_state().root_password.clone();
                 let password = password.as_deref().unwrap_or(PASSWORDS[0]);
                 let Some(token) = self.log_in(member, ROOT, password).await else {
                     return false;
                 };
-                self.event_log().lock().root_token = Some(token);
+                self.cluster.run_state().root_token = Some(token);
                 true
             }
             // The users or roles changed during the call. That is retried with the same token.

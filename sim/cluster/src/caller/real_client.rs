@@ -11,6 +11,7 @@ use detcd_proto::{Channel, decode};
 use http_body_util::{BodyExt, Full};
 use sim_check::history::CLIENT_TIMED_OUT;
 use sim_check::history::calls::Request;
+use sim_check::scope::ClientKind;
 use sim_machine::timer;
 use sim_plan::fault::trigger::TriggerEvent;
 use std::sync::Arc;
@@ -93,7 +94,7 @@ impl RealTransport {
         work: impl Future<Output = T>,
     ) -> T {
         let mut caller = self.state.lock().caller.scripted(member, Metadata::default());
-        caller.is_exempt = true;
+        caller.kind = ClientKind::Script;
         caller.timeout = sim_plan::script::DURATION_MAX;
         let context = caller.context(member);
 
@@ -149,7 +150,7 @@ impl RealTransport {
 
         let State { caller, watch_creations, .. } = &mut *self.state.lock();
         watch_creations.push(response);
-        caller.event_log().lock().scripted_requests += 1;
+        caller.cluster.run_state().scripted_requests += 1;
         caller.event_log().fire_triggers(member, TriggerEvent::WatchCreated);
     }
 }

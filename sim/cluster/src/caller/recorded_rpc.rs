@@ -13,6 +13,7 @@ use prost_reflect::{DynamicMessage, MethodDescriptor};
 use sim_check::history::calls::{Request, Response};
 use sim_check::history::rejections::rejection;
 use sim_check::history::{Context, Stream, summary};
+use sim_check::observation::{Observation, StreamChange};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tonic::{Code, Status};
@@ -74,9 +75,8 @@ impl RecordedRpc {
             let mut context = rpc.context();
             context.window.last = u64::MAX;
 
-            let mut event_log = rpc.caller.event_log().lock();
-            rpc.stream = Some(event_log.history.streams.len());
-            event_log.history.streams.push(Stream { context, ..Stream::default() });
+            rpc.stream = Some(rpc.caller.event_log().view().history.streams.len());
+            rpc.event_log().observe(Observation::Stream(Stream { context, ..Stream::default() }));
         }
         rpc
     }
@@ -84,9 +84,8 @@ impl RecordedRpc {
     pub(super) fn sent(&mut self, message: &DynamicMessage) -> Result<(), Undecodable> {
         if self.stream.is_some() {
             if let WatchRequest { request_union: Some(request) } = typed(message)? {
-                let now = self.event_log().now();
                 self.trace("->", &summary::watch_request(&request));
-                self.update_stream(|stream| stream.requests.push((now, request)));
+                self.update_stream(StreamChange::Sent(request));
             }
             return Ok(());
         }
@@ -157,11 +156,10 @@ impl RecordedRpc {
     }
 
     fn received_watch_response(&mut self, mut response: WatchResponse) -> Result<(), Undecodable> {
-        let mut called_at = 0;
-        self.update_stream(|stream| called_at = stream.context.called_at);
+        let called_at = self.stream_context().map_or(0, |context| context.called_at);
 
         // Events from a state that the simulator has corrupted can't be compared with the model.
-        if self.event_log().lock().corruption[self.member].taints(called_at) {
+        if self.event_log().view().corruption[self.member].taints(called_at) {
             return Err(Undecodable);
         }
 
@@ -173,9 +171,8 @@ impl RecordedRpc {
         self.fragments.append(&mut response.events);
         if !response.fragment {
             response.events = std::mem::take(&mut self.fragments);
-            let now = self.event_log().now();
             self.trace("<-", &summary::watch_response(&response));
-            self.update_stream(|stream| stream.responses.push((now, response)));
+            self.update_stream(StreamChange::Received(response));
         }
         Ok(())
     }
@@ -196,12 +193,15 @@ impl RecordedRpc {
     }
 
     /// Changes the record of a watch, which then lasts until now.
-    fn update_stream(&self, change: impl FnOnce(&mut Stream)) {
-        let mut event_log = self.event_log().lock();
-        if let Some(stream) = self.stream.and_then(|at| event_log.history.streams.get_mut(at)) {
-            change(stream);
-            stream.context.returned_at = Some(self.event_log().now());
+    fn update_stream(&self, change: StreamChange) {
+        if let Some(number) = self.stream {
+            self.event_log().observe(Observation::StreamChanged { number, change });
         }
+    }
+
+    /// The context in the record of a watch.
+    fn stream_context(&self) -> Option<Context> {
+        Some(self.event_log().view().history.streams.get(self.stream?)?.context.clone())
     }
 }
 
@@ -214,11 +214,9 @@ impl Drop for RecordedRpc {
 
         self.abort(Unanswered::Abandoned);
 
-        let mut context = None;
-        self.update_stream(|stream| context = Some(stream.context.clone()));
-        if let Some(mut context) = context {
+        if let Some(mut context) = self.stream_context() {
             complete(&self.caller.cluster, &mut context);
-            self.update_stream(|stream| stream.context = context);
+            self.update_stream(StreamChange::Context(context));
         }
     }
 }

@@ -2,11 +2,11 @@
 
 use super::{Caller, Login};
 use crate::members::cluster::Cluster;
-use crate::probes::backlog::Backlog;
+use crate::probes::backlog;
 use detcd_env::Clock;
 use sim_check::history::calls::{Request, Response};
 use sim_check::history::{CLIENT_TIMED_OUT, Context, Limits, Window};
-use sim_check::invariants::containment;
+use sim_check::observation::Observation;
 use sim_machine::time::{Nanos, SECOND};
 use sim_machine::timer;
 use sim_plan::fault::Fault;
@@ -28,10 +28,10 @@ pub(super) struct OpenCall {
 impl OpenCall {
     /// Records the outcome, unless it may come from a state that the simulator has corrupted.
     pub(super) fn finish(mut self, outcome: Result<Response, Status>) {
-        let event_log = self.cluster.event_log().lock();
-        let Context { member, called_at, .. } = event_log.history.calls[self.number].context;
-        let is_tainted = event_log.corruption[member].taints(called_at);
-        drop(event_log);
+        let view = self.cluster.event_log().view();
+        let Context { member, called_at, .. } = view.history.calls[self.number].context;
+        let is_tainted = view.corruption[member].taints(called_at);
+        drop(view);
         self.outcome = if is_tainted { Err(Status::unknown(TAINTED)) } else { outcome };
     }
 }
@@ -44,7 +44,7 @@ impl Drop for OpenCall {
         }
 
         let event_log = self.cluster.event_log();
-        let mut context = event_log.lock().history.calls[self.number].context.clone();
+        let mut context = event_log.view().history.calls[self.number].context.clone();
         complete(&self.cluster, &mut context);
         event_log.record_return(self.number, context, &self.outcome);
     }
@@ -53,27 +53,27 @@ impl Drop for OpenCall {
 impl Caller {
     /// The context of a call that begins now.
     pub fn context(&self, member: usize) -> Context {
-        let event_log = self.event_log().lock();
+        let view = self.event_log().view();
         let token = match &self.login {
-            Login::Root => event_log.root_token.clone(),
+            Login::Root => self.cluster.run_state().root_token.clone(),
             Login::Own(token) => token.clone(),
         };
-        let committed = event_log.raft.highest_committed();
+        let committed = view.log.commit_index;
 
         Context {
             client: self.client,
             member,
-            member_id: event_log.id_of(member),
+            member_id: view.id_of(member),
             called_at: self.event_log().now(),
-            clocks: event_log.clocks(),
+            clocks: view.clocks(),
             logged_in_at: token.as_ref().map_or(0, |(_, at)| *at),
             token: token.map(|(token, _)| token),
             window: Window {
-                local: event_log.members[member].applied,
+                local: view.members[member].applied,
                 first: committed,
                 last: committed,
             },
-            is_scripted: self.is_exempt,
+            kind: self.kind,
             requires_leader: self.scripted.is_some_and(|metadata| metadata.requires_leader),
             ..Context::default()
         }
@@ -99,26 +99,23 @@ impl Caller {
     ) -> Result<Response, Status> {
         let Context { member, called_at, .. } = context;
         let mut call = self.open_call(context, request);
-
-        // If the member's checkpoint is overdue now, a put must not succeed before the next one.
-        let backlog = Backlog::of(&self.cluster, member);
+        let backlog_at_call = backlog::sample(&self.cluster, member);
 
         if let Ok(outcome) = timer::timeout(self.timeout, sent).await {
             call.outcome = outcome;
         }
-        if let Some(backlog) = backlog
-            && matches!(call.outcome, Ok(Response::Put(_)))
-        {
-            backlog.check_put(&self.cluster);
+        if let Ok(response) = &call.outcome {
+            let backlogs = [backlog_at_call, backlog::sample(&self.cluster, member)];
+            self.event_log().observe(Observation::Answered {
+                number: call.number,
+                response,
+                backlogs,
+            });
         }
 
-        // A quarantined member must not have served the request. A response that may come from
-        // corrupted state cannot be checked against the model, so it is recorded as unknown.
-        let corruption = self.event_log().lock().corruption[member];
-        if matches!(call.outcome, Ok(Response::Range(_) | Response::Put(_) | Response::Txn(_))) {
-            self.event_log().check(containment::check(&corruption, member, called_at));
-        }
-        if corruption.taints(called_at) {
+        // A response that may come from corrupted state cannot be checked against the model, so it
+        // is recorded as unknown.
+        if self.event_log().view().corruption[member].taints(called_at) {
             call.outcome = Err(Status::unknown(TAINTED));
         }
 
@@ -134,13 +131,12 @@ impl Caller {
 pub(super) fn complete(cluster: &Cluster, context: &mut Context) {
     let options = cluster.options(context.member);
     let now = cluster.event_log().now();
-    let event_log = cluster.event_log().lock();
-    let view = &event_log.members[context.member];
+    let view = cluster.event_log().view().members[context.member].clone();
 
     context.returned_at = Some(now);
     context.had_leader = view.up && view.leader.is_some() && view.role_since < context.called_at;
     context.limits = cluster.plan().is_scripted.then(|| Limits::of(&options));
-    context.window.last = event_log.raft.highest_committed();
+    context.window.last = cluster.event_log().view().log.commit_index;
 
     // A member that restarts or loads a state during the call may go back to an earlier index.
     if !view.up || view.loaded_at >= context.called_at {

@@ -10,6 +10,8 @@ use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_proto::etcdserverpb::{WatchRequest, WatchResponse};
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use sim_check::history::{Context, Stream, summary};
+use sim_check::observation::Observation;
+use sim_check::scope::ClientKind;
 use sim_machine::timer;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -32,7 +34,7 @@ impl WatchStream {
     /// window, so that a slow reader causes backpressure at the member.
     pub fn open(caller: &mut Caller, member: usize, is_slow: bool) -> WatchStream {
         let mut context = caller.context(member);
-        if !context.is_scripted {
+        if context.kind == ClientKind::Workload {
             context.requires_leader = caller.rng.chance(300);
         }
 
@@ -61,8 +63,8 @@ impl WatchStream {
 
     /// Records and queues a request. A broken stream is reported by `next`, not here.
     pub fn send(&mut self, request: RequestUnion) {
-        if self.record.context.is_scripted {
-            self.cluster.event_log().lock().scripted_requests += 1;
+        if self.record.context.kind == ClientKind::Script {
+            self.cluster.run_state().scripted_requests += 1;
             self.trace("->", &summary::watch_request(&request));
         }
         self.record.requests.push((self.cluster.event_log().now(), request.clone()));
@@ -97,7 +99,7 @@ impl WatchStream {
                     self.fragments.append(&mut response.events);
                     if !response.fragment {
                         response.events = std::mem::take(&mut self.fragments);
-                        if self.record.context.is_scripted {
+                        if self.record.context.kind == ClientKind::Script {
                             self.trace("<-", &summary::watch_response(&response));
                         }
                         let now = self.cluster.event_log().now();
@@ -125,9 +127,8 @@ impl WatchStream {
         event_log.line(format_args!("c{client} <- m{member} {count} watch responses"));
 
         // Events from a state that the simulator has corrupted can't be compared with the model.
-        let mut event_log = event_log.lock();
-        if !event_log.corruption[member].taints(called_at) {
-            event_log.history.streams.push(self.record);
+        if !event_log.view().corruption[member].taints(called_at) {
+            event_log.observe(Observation::Stream(self.record));
         }
     }
 }

@@ -15,7 +15,7 @@ const ACTIVE_AFTER_REVOCATION_MS: u64 = 600;
 /// Grants and revokes as root until the phase ends, once authentication is on.
 pub(super) async fn run(mut root: Caller) {
     while root.pause(1..=100).await {
-        if root.event_log().lock().root_token.is_some() {
+        if root.cluster.run_state().root_token.is_some() {
             grant_and_revoke(&mut root).await;
         }
     }

@@ -69,7 +69,7 @@ async fn overwrite_concurrently(mut caller: Caller) {
     }
 
     if caller.cluster.plan().workload.weights.compact > 0 && caller.pause(1..=100).await {
-        let revision = caller.event_log().lock().acknowledged_revision;
+        let revision = caller.event_log().view().acknowledged_revision;
         if caller.call_any(requests::compact(revision)).await.is_ok() {
             caller.event_log().reach("compacted during a backup");
         }

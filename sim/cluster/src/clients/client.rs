@@ -38,7 +38,7 @@ pub async fn run(mut caller: Caller, number: u64) {
     // The other clients start without a token, and authenticate once a request is rejected.
     if workload.users && number > 0 {
         caller.login = Login::Own(None);
-    } else if workload.users && caller.event_log().lock().root_token.is_none() {
+    } else if workload.users && caller.cluster.run_state().root_token.is_none() {
         enable_authentication(&mut caller).await;
     }
 

@@ -49,13 +49,13 @@ pub(crate) async fn run(mut caller: Caller) {
 
 /// Real member IDs and a real revision for the fuzzer, so that its requests pass validation.
 fn known(cluster: &Cluster) -> KnownState {
-    let event_log = cluster.event_log().lock();
-    let newest_leader = event_log.leaders.iter().flatten().last().copied();
-    let members = event_log.current();
+    let view = cluster.event_log().view();
+    let newest_leader = view.leaders.iter().flatten().last().copied();
+    let members = view.current();
     KnownState {
-        members: members.into_iter().filter_map(|member| event_log.id_of(member)).collect(),
-        leader: newest_leader.and_then(|leader| event_log.id_of(leader)).unwrap_or_default(),
-        revision: AtomicI64::new(event_log.acknowledged_revision),
+        members: members.into_iter().filter_map(|member| view.id_of(member)).collect(),
+        leader: newest_leader.and_then(|leader| view.id_of(leader)).unwrap_or_default(),
+        revision: AtomicI64::new(view.acknowledged_revision),
         has_long_leases: false,
     }
 }

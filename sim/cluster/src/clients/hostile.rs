@@ -11,7 +11,7 @@ use crate::network::http;
 use crate::network::sockets::SimSocket;
 use bytes::Bytes;
 use http_body_util::Full;
-use sim_check::guarantee::Guarantee;
+use sim_check::observation::Observation;
 use sim_machine::random::SimRng;
 use sim_machine::timer;
 use std::net::SocketAddr;
@@ -56,7 +56,7 @@ pub(crate) async fn run(mut caller: Caller) {
     }
 }
 
-/// Sends one of [`MALFORMED`] over HTTP/1, and checks the status of the response.
+/// Sends one of [`MALFORMED`] over HTTP/1, and passes on the status of the response.
 async fn send_malformed_request(cluster: &Cluster, member: usize, rng: &mut SimRng) {
     let (method, path, body, expected) = *rng.pick(MALFORMED);
     let request = hyper::Request::builder()
@@ -67,15 +67,14 @@ async fn send_malformed_request(cluster: &Cluster, member: usize, rng: &mut SimR
     let send = http::http1(client_address(member));
     let Ok(Ok(response)) = timer::timeout(TIMEOUT, send(request)).await else { return };
 
-    // The gateway is on by default. A plan has this flag only to turn it off.
-    let has_gateway = !cluster.plan().options.flags.contains_key("enable-grpc-gateway");
-
-    // A member that is overloaded or still starting may reject any request with 429 or 503.
-    let status = response.status();
-    if has_gateway && ![expected, 429, 503].contains(&status.as_u16()) {
-        let text = format!("m{member} responds with {status} to {method} {path} {body}");
-        cluster.event_log().fail(Guarantee::Observable, text);
-    }
+    let request = &format!("{method} {path} {body}");
+    let status = response.status().as_u16();
+    cluster.event_log().observe(Observation::MalformedRequest {
+        member,
+        request,
+        expected,
+        status,
+    });
 }
 
 /// Sends frames that are nearly valid, and reads until the server closes the connection.

@@ -143,9 +143,8 @@ async fn renew_on_stream(
     // A stream keeps its original token. It may also have been broken by a fault since the last
     // renewal, which would fail this request long after that fault.
     let usable = last_renewal.take().filter(|last| {
-        let ledger = &caller.event_log().lock_ledger().ledger;
         last.context.token == context.token
-            && ledger.conditions.is_fault_free(member, last.context.time())
+            && caller.event_log().view().conditions().is_fault_free(member, last.context.time())
     });
 
     let request = LeaseKeepAliveRequest { id };

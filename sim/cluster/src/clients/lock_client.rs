@@ -10,6 +10,7 @@ use detcd_proto::v3electionpb::*;
 use detcd_proto::v3lockpb::*;
 use sim_check::history::calls::{Request, Response};
 use sim_check::model::queue_key;
+use sim_check::observation::Observation;
 use sim_machine::random::SimRng;
 use std::time::Duration;
 use tonic::Status;
@@ -174,9 +175,8 @@ async fn observe(mut caller: Caller) {
         caller.timeout = caller.time_left();
         drop(caller.record(context, Request::Stream("Observe"), read).await);
 
-        let mut event_log = caller.event_log().lock();
-        if !event_log.corruption[member].taints(called_at) {
-            event_log.history.observed.push(announcements);
+        if !caller.event_log().view().corruption[member].taints(called_at) {
+            caller.event_log().observe(Observation::Announcements(announcements));
         }
     }
 }

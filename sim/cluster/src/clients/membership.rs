@@ -74,7 +74,7 @@ pub async fn start_added(cluster: Cluster) {
 
 /// Whether a member stopped because it was removed.
 pub fn is_gone(cluster: &Cluster, stop: &Stop) -> bool {
-    stop.kind == StopKind::Removed && cluster.event_log().lock().is_removed(stop.member)
+    stop.kind == StopKind::Removed && cluster.event_log().view().is_removed(stop.member)
 }
 
 /// Whether an added member exited because it could not get the member list from any peer. Such a
@@ -229,7 +229,7 @@ impl Operator {
                 let slot = self.cluster.resolve(target);
                 // Destroy the disk only if the removal has also been applied, and a quorum is left.
                 let is_removed = self.may_be_removed(slot) && self.remove(slot).await;
-                let is_gone = is_removed && self.event_log.lock().is_removed(slot);
+                let is_gone = is_removed && self.event_log.view().is_removed(slot);
                 if is_gone && loses_disk && self.has_quorum_without(slot) {
                     self.destroy(slot);
                 }
@@ -261,7 +261,7 @@ impl Operator {
     /// Destroys a member and its disk for the rest of the run.
     fn destroy(&self, member: usize) {
         self.event_log.line(format_args!("m{member} is lost with its disk"));
-        self.event_log.lock().members[member].is_retired = true;
+        self.event_log.set_retired(member, true);
         self.cluster.kill_and_hold(member, /* power_cut */ true);
     }
 
@@ -279,25 +279,25 @@ impl Operator {
     /// change must be kept, because peers that have not applied that change may still need its
     /// vote.
     fn may_destroy(&self, lost: usize) -> bool {
-        self.has_quorum_without(lost) && !self.event_log.lock().is_removed(lost)
+        self.has_quorum_without(lost) && !self.event_log.view().is_removed(lost)
     }
 
     /// Whether a quorum still has its disks if this member is lost. An added member counts only
     /// once it has persisted entries.
     fn has_quorum_without(&self, lost: usize) -> bool {
-        let event_log = self.event_log.lock();
-        let voters = event_log.voters();
+        let view = self.event_log.view();
+        let voters = view.voters();
         let remaining: Vec<_> = voters
             .iter()
             .filter(|voter| **voter != lost)
-            .map(|voter| &event_log.members[*voter])
-            .filter(|view| !view.is_retired && view.persisted > 0)
+            .map(|voter| &view.members[*voter])
+            .filter(|member| !member.is_retired && member.persisted > 0)
             .collect();
 
         // As in etcd, a change takes effect when it is applied. If only the lost member has applied
         // the last one, the others need a quorum of a configuration that differs by one voter.
-        let changed_at = event_log.history.configurations.keys().next_back().copied().unwrap_or(0);
-        let is_change_known = remaining.iter().any(|view| view.applied >= changed_at);
+        let changed_at = view.history.configurations.keys().next_back().copied().unwrap_or(0);
+        let is_change_known = remaining.iter().any(|member| member.applied >= changed_at);
         let added = if is_change_known { 0 } else { 1 };
         remaining.len() > (voters.len() + added) / 2
     }
@@ -327,7 +327,7 @@ impl Operator {
     /// Gives the member in `slot` a second peer URL. With `moves`, that URL replaces the first, and
     /// the member restarts there. Returns true if that succeeded, or the member no longer exists.
     async fn update(&mut self, slot: usize, moves: bool) -> bool {
-        let Some(id) = self.event_log.lock().id_of(slot) else { return false };
+        let Some(id) = self.event_log.view().id_of(slot) else { return false };
         let urls = if moves {
             vec![second_peer_url(slot)]
         } else {
@@ -357,7 +357,7 @@ impl Operator {
 
     /// Removes the member in `slot`, with retries. Returns whether it is known to be gone.
     async fn remove(&mut self, slot: usize) -> bool {
-        let Some(id) = self.event_log.lock().id_of(slot) else { return false };
+        let Some(id) = self.event_log.view().id_of(slot) else { return false };
         if !self.raises_alarm {
             return self.remove_id(slot, id).await;
         }
@@ -405,7 +405,7 @@ impl Operator {
     async fn promote(&mut self, slot: usize) -> bool {
         for _ in 0..ATTEMPTS {
             self.pause().await;
-            let Some(id) = self.event_log.lock().id_of(slot) else { continue };
+            let Some(id) = self.event_log.view().id_of(slot) else { continue };
             let request = Request::MemberPromote(MemberPromoteRequest { id });
             let promoted = self.caller.call_any(request).await.map(drop);
             self.event_log.line(format_args!("promoting m{slot}: {}", ShortResult(&promoted)));

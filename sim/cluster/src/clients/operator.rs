@@ -8,9 +8,10 @@ use detcd_proto::etcdserverpb::{DowngradeRequest, MoveLeaderRequest};
 use detcd_proto::raftpb::request::Op;
 use sim_check::causes::Cause;
 use sim_check::causes::ledger::ALL;
-use sim_check::guarantee::Guarantee;
+use sim_check::checkers::TOO_OLD_VERSION;
 use sim_check::history::calls::{Request, Response};
 use sim_check::history::requests;
+use sim_check::observation::Observation;
 use sim_plan::fault::Target;
 use sim_plan::fault::trigger::TriggerEvent;
 
@@ -24,7 +25,7 @@ pub async fn run(mut caller: Caller) {
                 caller.event_log().reach("alarm cleared by the operator");
                 requests::space_alarm(AlarmAction::Deactivate, id)
             }
-            1 => requests::compact(caller.event_log().lock().acknowledged_revision),
+            1 => requests::compact(caller.event_log().view().acknowledged_revision),
             _ => requests::delete_all(),
         };
         drop(caller.call(member, request).await);
@@ -43,9 +44,9 @@ pub async fn free_space(caller: &mut Caller, member: usize) {
 
     for id in alarmed_members(caller, member).await {
         // Clear only the alarms of unknown IDs, and of current members that were not healed.
-        let slot = caller.event_log().lock().ids.get(&id).copied();
+        let slot = caller.event_log().view().ids.get(&id).copied();
         let is_serving = slot.is_some_and(|slot| caller.cluster.endpoints().contains(&slot));
-        let is_removed = slot.is_some_and(|slot| caller.event_log().lock().is_removed(slot));
+        let is_removed = slot.is_some_and(|slot| caller.event_log().view().is_removed(slot));
         if (!is_serving && !is_removed) || was_raised_by_client(caller, id) {
             drop(caller.call(member, requests::space_alarm(AlarmAction::Deactivate, id)).await);
         }
@@ -54,8 +55,8 @@ pub async fn free_space(caller: &mut Caller, member: usize) {
 
 /// Whether the log has a client's request to raise an alarm for member `id`.
 fn was_raised_by_client(caller: &Caller, id: u64) -> bool {
-    let event_log = caller.event_log().lock();
-    let requests = event_log.history.entries.values().filter_map(|entry| entry.request.as_ref());
+    let view = caller.event_log().view();
+    let requests = view.history.entries.values().filter_map(|entry| entry.request.as_ref());
     requests.filter(|request| !request.by_server).any(|request| {
         matches!(&request.op, Some(Op::Alarm(alarm))
             if alarm.member_id == id && alarm.action() == AlarmAction::Activate)
@@ -73,9 +74,8 @@ async fn alarmed_members(caller: &mut Caller, member: usize) -> Vec<u64> {
 /// Validates, starts and cancels a downgrade. Only the previous minor version is a valid target.
 pub(super) async fn downgrade(mut caller: Caller) {
     use DowngradeAction::{Cancel, Enable, Validate};
-    const TOO_OLD: &str = "3.4";
 
-    let steps = [(Enable, TOO_OLD), (Enable, "3.6"), (Validate, "3.6"), (Cancel, "")];
+    let steps = [(Enable, TOO_OLD_VERSION), (Enable, "3.6"), (Validate, "3.6"), (Cancel, "")];
     for (action, version) in steps {
         caller.pause(1..=700).await;
         let member = caller.random_member();
@@ -84,21 +84,17 @@ pub(super) async fn downgrade(mut caller: Caller) {
         // The model does not predict these rejections, so the call is exempt from fault accounting.
         let outcome =
             caller.requiring_leader(member).call(member, Request::Downgrade(request)).await;
-        if outcome.is_ok() && version == TOO_OLD {
-            let text = format!("m{member} accepted a downgrade to {version}");
-            caller.event_log().fail(Guarantee::SafeUpgrade, text);
-        } else if outcome.is_ok() && action == Enable {
+        if outcome.is_ok() && action == Enable {
             caller.event_log().reach("downgrade started");
         }
     }
 }
 
-/// Asks the leader to transfer leadership to `to`, and checks that a reported success is true. Does
-/// nothing unless `to` is a voter.
+/// Asks the leader to transfer leadership to `to`. Does nothing unless `to` is a voter.
 pub async fn move_leader(mut caller: Caller, to: usize) {
     let leader = caller.cluster.resolve(Target::Leader);
-    let Some(target_id) = caller.event_log().lock().id_of(to) else { return };
-    if !caller.event_log().lock().voters().contains(&to) {
+    let Some(target_id) = caller.event_log().view().id_of(to) else { return };
+    if !caller.event_log().view().voters().contains(&to) {
         return;
     }
 
@@ -106,16 +102,11 @@ pub async fn move_leader(mut caller: Caller, to: usize) {
     // so it is recorded again after the call.
     caller.event_log().add_cause(Cause::OperatorTransfer, ALL);
     caller.event_log().fire_triggers(to, TriggerEvent::LeadershipTransfer);
-    let terms_before = caller.event_log().lock().history.leaders.len();
+    let term = caller.event_log().view().last_term();
     let moved = caller.call(leader, Request::MoveLeader(MoveLeaderRequest { target_id })).await;
     caller.event_log().add_cause(Cause::OperatorTransfer, ALL);
 
-    // After a success, the target must have led the term of the request or a later one.
-    let leaders = caller.event_log().lock().history.leaders.clone();
-    let has_led = leaders.values().skip(terms_before.saturating_sub(1)).any(|member| *member == to);
-    if moved.is_ok() && !has_led {
-        let text =
-            format!("m{leader} reported a leadership transfer to m{to}, which never became leader");
-        caller.event_log().fail(Guarantee::StableLeadership, text);
+    if moved.is_ok() {
+        caller.event_log().observe(Observation::LeaderMoved { from: leader, to, term });
     }
 }

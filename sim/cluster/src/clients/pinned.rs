@@ -70,7 +70,7 @@ pub(super) async fn operate(mut caller: Caller, condition: Degradation) {
             Request::MemberAdd(MemberAddRequest { peer_ur_ls, is_learner: false })
         }
         Some(MembershipChange::Remove(removed)) => {
-            let id = caller.event_log().lock().id_of(removed).expect("member should have an ID");
+            let id = caller.event_log().view().id_of(removed).expect("member should have an ID");
             Request::MemberRemove(MemberRemoveRequest { id })
         }
     };

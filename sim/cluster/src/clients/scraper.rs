@@ -4,8 +4,8 @@ use crate::caller::Caller;
 use crate::members::cluster::Cluster;
 use crate::network::addresses::{client_address, peer_address};
 use crate::network::http;
-use serde_json::Value;
-use sim_check::guarantee::{Guarantee, Violation};
+use sim_check::observation::Observation;
+use sim_check::observation::samples::StatusPage;
 use sim_machine::random::SimRng;
 use sim_machine::timer;
 use sim_plan::settings::{HTTP_PORT, METRICS_PORT};
@@ -15,9 +15,6 @@ use std::time::Duration;
 /// The time limit for reading a page of a member that no fault affects. It is long because short
 /// reads split a large page into many segments, and madsim takes a millisecond for each.
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Placeholder HTTP status for a request without a response.
-const NO_RESPONSE: u16 = 0;
 
 /// Each path, with a text that its page contains on a healthy member.
 const PAGES: &[(&str, &str)] = &[
@@ -40,7 +37,7 @@ pub(crate) async fn run(mut caller: Caller) {
     }
 }
 
-/// Reads a random page of a member, and checks it. With `must_be_healthy`, no fault affects the
+/// Reads a random page of a member for the oracle. With `must_be_healthy`, no fault affects the
 /// member, so the page must report it as healthy.
 pub(crate) async fn read(
     cluster: &Cluster,
@@ -58,33 +55,21 @@ pub(crate) async fn read(
     let limit = if must_be_healthy { PAGE_TIMEOUT } else { Duration::from_secs(2) };
     let page = timer::timeout(limit, http::get(&wire, path)).await;
     let page = page.ok().and_then(Result::ok);
-    let code = page.as_ref().map_or(NO_RESPONSE, |page| page.status().as_u16());
-    let text = page.map_or(String::new(), |page| String::from_utf8_lossy(page.body()).into_owned());
-    event_log.line(format_args!("scraper <- m{member} {path} at {port}: {code}"));
+    let status = page.as_ref().map(|page| page.status().as_u16());
+    let body = &page.map_or(String::new(), |page| String::from_utf8_lossy(page.body()).into());
+    event_log.line(format_args!("scraper <- m{member} {path} at {port}: {}", status.unwrap_or(0)));
 
-    let view = event_log.lock().members[member].clone();
-    // This holds only if the member has had no leader for the whole request.
-    let is_leaderless = view.up && view.leader.is_none() && view.role_since < called_at;
-    let needs_leader = path == "/health" || path.starts_with("/readyz");
-    let expects_json = healthy_text.starts_with('"');
-
-    // The first matching arm decides. A page that is missing or unhealthy is acceptable unless
-    // `must_be_healthy` is set, but a false or malformed 200 never is.
-    let problem = match code {
-        200 if is_leaderless && needs_leader => "reports healthy without a leader",
-        200 if expects_json && serde_json::from_str::<Value>(&text).is_err() => "is not valid JSON",
-        200 if text.contains(healthy_text) => {
-            event_log.reach("HTTP status page served");
-            return;
-        }
-        _ if must_be_healthy => "does not report healthy",
-        NO_RESPONSE | 200 | 503 => return,
-        _ => "has an unknown status",
+    let page = StatusPage {
+        member,
+        address,
+        path,
+        called_at,
+        status,
+        body,
+        healthy_text,
+        must_be_healthy,
     };
-
-    let excerpt: String = text.chars().take(300).collect();
-    let text = format!("{path} at {address} {problem}: {code} {excerpt}");
-    event_log.record_violation(Violation::new(Guarantee::Observable, Some(called_at), text));
+    event_log.observe(Observation::StatusPage(page));
 }
 
 /// The ports on which a member serves this path.

@@ -25,7 +25,7 @@ pub(super) async fn run(mut caller: Caller) {
         timer::sleep(until_tick).await;
 
         // The time before the first election is not an outage.
-        if caller.event_log().lock().last_elected().is_none() {
+        if caller.event_log().view().last_elected().is_none() {
             continue;
         }
 

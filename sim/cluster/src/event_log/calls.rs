@@ -1,11 +1,9 @@
-//! Records calls, their outcomes, and the coverage points that they reach.
+//! Records calls and their outcomes.
 
-use super::SharedEventLog;
-use detcd_proto::{Error, from_message};
-use sim_check::guarantee::Guarantee;
+use super::{EventLog, SharedEventLog, points};
 use sim_check::history::calls::{Request, Response};
 use sim_check::history::{Call, Context};
-use sim_check::invariants::raft::has;
+use sim_check::observation::Observation;
 use sim_plan::fault::trigger::TriggerEvent;
 use std::collections::BTreeMap;
 use std::fmt::{Arguments, Display};
@@ -21,11 +19,11 @@ fn client_label(names: &BTreeMap<u64, String>, client: u64) -> impl Display {
 
 impl SharedEventLog {
     /// Adds a call that begins now to the history, and returns its number.
-    pub(crate) fn record_call(&self, context: Context, request: Request) -> usize {
-        let number = self.lock().history.calls.len();
+    pub fn record_call(&self, context: Context, request: Request) -> usize {
+        let number = self.view().history.calls.len();
         let context = Context { number: Some(number), ..context };
         self.client_detail(&context, "->", format_args!("#{number} {request}"));
-        self.lock().history.calls.push(Call { context, request, outcome: None });
+        self.observe(Observation::Called(Call { context, request, outcome: None }));
         number
     }
 
@@ -46,9 +44,7 @@ impl SharedEventLog {
     }
 
     /// Records the outcome and the completed `context` of call `number` in the history and the
-    /// trace. A success also advances `acknowledged_revision`, and may trigger a waiting fault.
-    ///
-    /// Fails the run if an added member has served data before applying its own addition.
+    /// trace. A success may trigger a waiting fault.
     pub fn record_return(
         &self,
         number: usize,
@@ -56,74 +52,24 @@ impl SharedEventLog {
         outcome: &Result<Response, Status>,
     ) {
         let Context { client, member, .. } = context;
-        let now = self.now();
-        let mut guard = self.lock();
-        let event_log = &mut *guard;
+        let context = Context { number: Some(number), ..context };
+        let mut guard = self.lock_now();
+        let EventLog { oracle, trace, client_names, .. } = &mut *guard;
+        let newest = oracle.view().acknowledged_revision;
+        let violations = oracle.observe(Observation::Returned { number, context, outcome });
 
-        let call = &mut event_log.history.calls[number];
-        call.context = Context { number: Some(number), ..context };
-        call.outcome =
-            Some(outcome.clone().map_err(|status| (status.code(), status.message().to_string())));
-
-        event_log.trace.line(
-            now,
-            format_args!(
-                "{} <- m{member} #{number} {call}",
-                client_label(&event_log.client_names, client)
-            ),
-        );
-        if let Some(point) = coverage_point(call, event_log.acknowledged_revision) {
-            event_log.coverage.reach(point);
+        let call = &oracle.view().history.calls[number];
+        let client = client_label(client_names, client);
+        trace.line(self.now(), format_args!("{client} <- m{member} #{number} {call}"));
+        if let Some(point) = points::of_call(call, newest) {
+            oracle.reach(point);
         }
-
-        // The rest applies only to successful calls.
-        let Ok(response) = outcome else { return };
-        event_log.acknowledged_revision = event_log.acknowledged_revision.max(response.revision());
-
-        // Slots from `initial_members` on belong to members that were added during the run.
-        let is_joining = member >= event_log.initial_members && !has(event_log.joined, member);
-
-        // `fire_triggers` and `fail` lock the event log themselves.
+        drop(client);
         drop(guard);
 
-        match response {
-            Response::LeaseKeepAlive(_) => self.fire_triggers(member, TriggerEvent::LeaseRenewed),
-            // A joining member starts with an empty state in which authentication is off, so it
-            // could not have checked the client's permissions.
-            Response::Range(_) | Response::Txn(_) if is_joining => {
-                let text = format!("member {member} answered before it had the cluster's users");
-                self.fail(Guarantee::Authorized, text);
-            }
-            _ => {}
+        self.announce(violations);
+        if let Ok(Response::LeaseKeepAlive(_)) = outcome {
+            self.fire_triggers(member, TriggerEvent::LeaseRenewed);
         }
-    }
-}
-
-/// The coverage point that a completed call reaches, if any. `newest` is the highest revision that
-/// any client has seen.
-fn coverage_point(call: &Call, newest: i64) -> Option<&'static str> {
-    if let Some(text) = call.error() {
-        return match from_message(text)? {
-            Error::NoSpace => Some("rejected: no space"),
-            Error::NotServing => Some("rejected: member not serving"),
-            Error::NoLeader => Some("rejected: no leader"),
-            Error::Timeout => Some("timed out on the server"),
-            Error::TooManyRequests => Some("rejected: too many requests"),
-            Error::Compacted => Some("rejected: revision compacted"),
-            Error::PermissionDenied => Some("permission denied"),
-            _ => None,
-        };
-    }
-
-    match (&call.request, call.response()?) {
-        (Request::Range(range), read) if range.serializable && read.revision() < newest => {
-            Some("stale serializable read")
-        }
-        (Request::Range(range), read) if (1..read.revision()).contains(&range.revision) => {
-            Some("read of an old revision")
-        }
-        (_, Response::Txn(txn)) if !txn.succeeded => Some("compare-and-swap failed"),
-        (_, Response::Compact(_)) => Some("compacted"),
-        _ => None,
     }
 }

@@ -14,9 +14,9 @@ use detcd_storage::checkpoint::{Checkpoint, recover};
 use detcd_storage::manifest::Manifest;
 use detcd_storage::{DataDir, RestoreOptions, WalOptions, restore};
 use futures::executor::block_on;
-use sim_check::guarantee::Guarantee;
 use sim_check::history::Image;
-use sim_check::invariants::raft::has;
+use sim_check::observation::Observation;
+use sim_check::scope::Phase;
 use sim_machine::disk::SimDisk;
 use sim_machine::time::Nanos;
 use std::path::Path;
@@ -31,33 +31,38 @@ pub type AnyError = Box<dyn std::error::Error + Send + Sync>;
 /// Loads the checkpoint with which a member would start if its power failed now, and records it for
 /// the comparison with the model. Does nothing once the history has been checked.
 pub fn read_back(event_log: &SharedEventLog, member: usize, disk: &SimDisk) {
-    if event_log.lock().is_checked {
-        return;
-    }
-
-    // The copy of the disk has no latency, so this never waits.
-    let loaded = block_on(load(Arc::new(disk.durable_image())));
-    // A failure to load is expected while the member has injected damage.
-    if loaded.is_ok() || !has(event_log.condition().damaged, member) {
-        record(event_log, member, event_log.now(), loaded);
+    if event_log.view().phase == Phase::Recording {
+        // The copy of the disk has no latency, so this never waits.
+        let loaded = block_on(load(Arc::new(disk.durable_image())));
+        observe(event_log, member, event_log.now(), /* is_backup */ false, loaded);
     }
 }
 
-/// Adds a loaded image to the history, or fails the run if it could not be loaded. `started_at` is
-/// when the member began to write it. The image is ignored if injected corruption may have affected
-/// it.
+/// Passes a loaded backup to the oracle. `started_at` is when the member began to write it.
 pub fn record(event_log: &SharedEventLog, member: usize, started_at: Nanos, loaded: Loaded) {
-    if event_log.lock().corruption[member].taints(started_at) {
-        return;
-    }
+    observe(event_log, member, started_at, /* is_backup */ true, loaded);
+}
+
+fn observe(
+    event_log: &SharedEventLog,
+    member: usize,
+    started_at: Nanos,
+    is_backup: bool,
+    loaded: Loaded,
+) {
     match loaded {
         Ok(Some(image)) => {
-            event_log.lock().history.images.push(Image { member, at: started_at, ..image })
+            event_log.observe(Observation::Image(Image { member, at: started_at, ..image }))
         }
         Ok(None) => {}
         Err(error) => {
-            let text = format!("cannot load the state written by m{member}: {error}");
-            event_log.fail(Guarantee::CheckpointIsExact, text);
+            let error = &error.to_string();
+            event_log.observe(Observation::ImageUnreadable {
+                member,
+                started_at,
+                is_backup,
+                error,
+            });
         }
     }
 }

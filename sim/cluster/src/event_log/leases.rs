@@ -10,20 +10,21 @@ use std::time::Duration;
 const LISTED_MAX: usize = 8;
 
 impl SharedEventLog {
-    /// Describes the grant, revocation or expiry of a lease.
+    /// Describes the grant, revocation or expiry of a lease, when the first member reports it.
     pub(super) fn describe_lease_change(&self, member: usize, event: &Event) {
+        let is_new = |id, index| self.view().is_new_lease_change(id, index);
         let text = match *event {
-            Event::LeaseGranted { index, id, ttl, .. } => {
+            Event::LeaseGranted { index, id, ttl, .. } if is_new(id, index) => {
                 format!("grants lease {} in entry {index}: TTL {ttl} s", LeaseId(id))
             }
-            Event::LeaseEnded { index, id, keys, revision, expired, .. } => {
+            Event::LeaseEnded { index, id, keys, revision, expired, .. } if is_new(id, index) => {
                 let verb = if expired { "expires" } else { "revokes" };
                 let id = LeaseId(id);
                 format!(
                     "{verb} lease {id} in entry {index}: revision {revision}, keys deleted: {keys}"
                 )
             }
-            _ => unreachable!("{event:?} is not a lease change"),
+            _ => return,
         };
 
         self.line(format_args!("m{member} {text}"));
@@ -37,7 +38,7 @@ impl SharedEventLog {
             return;
         }
 
-        let mut live = event_log.leases.iter().filter(|(_, change)| !change.is_end);
+        let mut live = event_log.oracle.view().leases.iter().filter(|(_, change)| !change.is_end);
         let ids = live.by_ref().take(LISTED_MAX).map(|(id, _)| LeaseId(*id).to_string());
         let mut leases = Vec::from_iter(ids).join(", ");
         if leases.is_empty() {
@@ -55,7 +56,7 @@ impl SharedEventLog {
 
     /// Adds an event to a scenario's timeline. Other runs have too many leases to show.
     fn add_to_script_timeline(&self, member: usize, text: String) {
-        if self.lock().is_scripted {
+        if self.view().plan.is_scripted {
             self.add_to_timeline(Some(member), || EventKind::Note(text));
         }
     }

@@ -8,6 +8,7 @@ use sim_check::guarantee::Violation;
 use sim_check::history::calls::Request;
 use sim_check::history::rejections::{has_no_effect, rejection};
 use sim_check::history::{self, Context, Stream, summary};
+use sim_check::scope::ClientKind;
 use sim_machine::time::{MILLISECOND, Nanos};
 use sim_plan::Plan;
 use std::collections::BTreeMap;
@@ -25,7 +26,8 @@ pub fn record(
     violation: Option<&Violation>,
 ) -> Option<Record> {
     let events = event_log.events.take()?;
-    let histories = event_log.earlier_histories.iter().chain([&event_log.history]);
+    let view = event_log.oracle.view();
+    let histories = event_log.earlier_histories.iter().chain([&view.history]);
 
     // The timeline ends with the latest event, response or violation.
     let last_event_at = events.last().map_or(0, |event| event.at);
@@ -61,8 +63,8 @@ pub fn record(
     Some(Record {
         title: format!("Seed {}, mode {}", plan.seed, plan.mode.name()),
         facts,
-        names: (0..event_log.members.len()).map(|member| format!("m{member}")).collect(),
-        ids: event_log.ids().clone(),
+        names: (0..view.members.len()).map(|member| format!("m{member}")).collect(),
+        ids: view.ids.clone(),
         events,
         calls,
         watches: histories
@@ -110,7 +112,7 @@ fn lane_name(plan: &Plan, event_log: &EventLog, call: &history::Call) -> String 
     match &call.request {
         Request::Put(put) if put.key == PROBE_KEY => "write probe".to_string(),
         _ if let Some(name) = event_log.client_names.get(&client) => name.clone(),
-        _ if call.context.is_scripted => "script".to_string(),
+        _ if call.context.kind == ClientKind::Script => "script".to_string(),
         _ if plan.is_scripted => "background".to_string(),
         _ if client < plan.workload.clients => format!("client {client}"),
         _ => "others".to_string(),

@@ -74,10 +74,11 @@ impl EventLog {
 
     /// The leases whose grant `client` has received.
     fn leases_of(&self, client: u64, end: Nanos) -> Vec<Bar> {
+        let view = self.oracle.view();
         let mut bars = Vec::new();
-        for call in self.history.calls.iter().filter(|call| call.context.client == client) {
+        for call in view.history.calls.iter().filter(|call| call.context.client == client) {
             let Some(Response::LeaseGrant(grant)) = call.response() else { continue };
-            let (to, kind) = match self.leases.get(&grant.id) {
+            let (to, kind) = match view.leases.get(&grant.id) {
                 Some(change) if change.is_expiry => (change.at, BarKind::ExpiredLease),
                 Some(change) if change.is_end => (change.at, BarKind::RevokedLease),
                 _ => (end, BarKind::Lease),

@@ -47,8 +47,8 @@ impl Tracer {
     /// Writes the format that [`sim_check::trace::Line::message`] parses.
     fn message(&self, arrow: &str, peer_id: u64, message: &dyn Display) {
         let member = self.member;
-        self.update(|EventLog { trace, ids, traced_ids, .. }| {
-            let peer = match ids.get(&peer_id).or(traced_ids.get(&peer_id)) {
+        self.update(|EventLog { trace, oracle, traced_ids, .. }| {
+            let peer = match oracle.view().ids.get(&peer_id).or(traced_ids.get(&peer_id)) {
                 Some(peer) => format!("m{peer}"),
                 None => format!("{peer_id:x}"),
             };

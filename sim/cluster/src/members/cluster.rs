@@ -8,7 +8,7 @@ mod scripted;
 
 use super::process::{Slot, SlotState};
 use super::work;
-use crate::event_log::{EventLog, SharedEventLog};
+use crate::event_log::SharedEventLog;
 use crate::launcher::Machine;
 use crate::network::addresses::peer_address;
 use crate::network::host_names::peer_urls;
@@ -28,10 +28,9 @@ use madsim::net::NetSim;
 use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::NodeId;
 use sim_check::causes::Cause;
-use sim_check::guarantee::Guarantee;
-use sim_check::invariants::raft::MemberSet;
-use sim_check::invariants::responsive;
-use sim_check::invariants::responsive::Step;
+use sim_check::history::Token;
+use sim_check::member_set::MemberSet;
+use sim_check::observation::Observation;
 use sim_machine::clock::{SimClock, TRUE_RATE};
 use sim_machine::disk::faults::{DiskCounters, DiskFaults};
 use sim_machine::disk::{SimDisk, Stalled};
@@ -88,11 +87,14 @@ struct Inner {
     plan: Arc<Plan>,
     event_log: SharedEventLog,
     members: Vec<Slot>,
+    run_state: Mutex<RunState>,
     clients: Mutex<Vec<NodeId>>,
     instances: Instances,
     /// The number of callers so far.
     callers: AtomicU64,
     spare_machines: AtomicUsize,
+    /// The number of causes that `tolerate` has recorded.
+    held_causes: AtomicU64,
     /// Set when the run ends. No fault is undone after that.
     is_over: AtomicBool,
     /// The tasks of clients, for which the run waits before it ends.
@@ -105,6 +107,21 @@ struct Inner {
     traffic_faults: TrafficFaults,
     /// Locked during a membership change, so that operators make one change at a time.
     changes: tokio::sync::Mutex<Changes>,
+}
+
+/// What the clients, faults and scripts of a run share.
+#[derive(Default)]
+pub struct RunState {
+    /// When the faults and the clients of the current phase end.
+    pub phase_end: Nanos,
+    /// The healed members, which must work from then on. Empty until the first fault phase ends.
+    pub healed_members: Vec<usize>,
+    /// The token that all clients with `Login::Root` share.
+    pub(crate) root_token: Option<Token>,
+    /// Root's password, if a script has chosen it.
+    pub root_password: Option<String>,
+    /// The number of requests that a script has sent.
+    pub(crate) scripted_requests: usize,
 }
 
 /// What the operators know about the results of their changes.
@@ -131,7 +148,6 @@ impl Cluster {
                 sockets::refuse_until_up(peer_address(member).ip());
             }
         }
-        event_log.prepare(plan);
 
         let (stops, stopped) = mpsc::unbounded_channel();
         let traffic_faults = TrafficFaults::default();
@@ -169,10 +185,12 @@ impl Cluster {
             plan: plan.clone(),
             event_log: event_log.clone(),
             members,
+            run_state: Mutex::default(),
             clients: Mutex::default(),
             instances: Instances::default(),
             callers: AtomicU64::new(0),
             spare_machines: AtomicUsize::new(0),
+            held_causes: AtomicU64::new(0),
             is_over: AtomicBool::new(false),
             tasks: Mutex::default(),
             scripted_faults: Mutex::default(),
@@ -208,11 +226,10 @@ impl Cluster {
         }
     }
 
-    /// Fails the run if it is the member, and not the simulator, that blocks on the member's disk.
+    /// Tells the oracle if the member, and not the simulator, blocks on the member's disk.
     fn check_blocking_call(&self, member: usize) {
         if madsim::plugin::node() == self.machine(member).node {
-            let text = format!("m{member} blocks on its disk, which stops probes and heartbeats");
-            self.event_log().fail(Guarantee::Responsive, text);
+            self.event_log().observe(Observation::BlockedOnDisk { member });
         }
     }
 
@@ -227,16 +244,14 @@ impl Cluster {
         });
     }
 
-    /// Charges a member the time for visiting `records` records, and checks that its task yields
-    /// often enough. Returns the time at which the work is done.
+    /// Charges a member the time for visiting `records` records. Returns when the work is done.
     fn charge_work(&self, member: usize, records: u64) -> Instant {
         // The simulator itself reads the state of members too; that takes no time.
         if madsim::plugin::node() != self.machine(member).node {
             return Instant::now();
         }
 
-        let options = &self.plan().options;
-        let time = Duration::from_nanos(options.record_ns * records);
+        let time = Duration::from_nanos(self.plan().options.record_ns * records);
         let records_in_step = self.state(member).worker.add(records);
         let until = self.state(member).worker.busy(time);
         if until - Instant::now() >= work::PAUSE_MIN {
@@ -244,11 +259,7 @@ impl Cluster {
             self.event_log().reach("event loop blocked by CPU work");
         }
 
-        self.event_log().mark_exercised(Guarantee::Responsive);
-        let step = Step { at: self.event_log().now(), member, records: records_in_step };
-        if let Err(violation) = responsive::check(&step, options.apply_step_keys as u64) {
-            self.event_log().record_violation(violation);
-        }
+        self.event_log().observe(Observation::Worked { member, records: records_in_step });
         until
     }
 
@@ -260,6 +271,10 @@ impl Cluster {
         &self.inner.event_log
     }
 
+    pub fn run_state(&self) -> MutexGuard<'_, RunState> {
+        self.inner.run_state.lock()
+    }
+
     /// The maximum number of members in this run, including those that are not added yet or
     /// already removed. `current` returns the actual membership.
     pub fn slot_count(&self) -> usize {
@@ -268,7 +283,7 @@ impl Cluster {
 
     /// The current members, by the newest configuration that any member has applied.
     pub fn current(&self) -> Vec<usize> {
-        self.inner.event_log.lock().current()
+        self.inner.event_log.view().current()
     }
 
     pub fn traffic_faults(&self) -> &TrafficFaults {
@@ -333,18 +348,14 @@ impl Cluster {
 
     /// When the faults and the clients of the current phase end.
     pub fn phase_end(&self) -> Nanos {
-        self.event_log().lock().phase_end
+        self.run_state().phase_end
     }
 
     /// The members that clients call: all current members during the first fault phase, and
     /// afterwards only those whose faults have been ended.
     pub fn endpoints(&self) -> Vec<usize> {
-        let event_log = self.event_log().lock();
-        if event_log.healed_members.is_empty() {
-            event_log.current()
-        } else {
-            event_log.healed_members.clone()
-        }
+        let healed = self.run_state().healed_members.clone();
+        if healed.is_empty() { self.current() } else { healed }
     }
 
     /// Restarts a member on its second peer address, leaving the first unbound.
@@ -369,9 +380,11 @@ impl Cluster {
     /// Records a fault in the ledger of causes, so that the checkers accept its effects. The cause
     /// ends `in_flight` after it is undone, when the last affected packet or fsync has completed.
     pub fn tolerate(&self, cause: Cause, members: MemberSet, in_flight: Duration) -> Undo {
-        let held = self.event_log().lock_ledger().ledger.hold(cause, members);
+        let number = self.inner.held_causes.fetch_add(1, Ordering::Relaxed);
+        self.event_log().observe(Observation::CauseHeld { number, cause, members });
         self.undo(move |cluster| {
-            cluster.event_log().lock_ledger().ledger.release(held, in_flight.as_nanos() as Nanos);
+            let lasts = in_flight.as_nanos() as Nanos;
+            cluster.event_log().observe(Observation::CauseReleased { number, lasts });
         })
     }
 
@@ -441,9 +454,9 @@ impl Cluster {
 
     /// Resolves a target to a member in the current cluster state.
     pub fn resolve(&self, target: Target) -> usize {
-        let event_log = self.inner.event_log.lock();
-        let current = event_log.current();
-        let [old_leader, leader] = event_log.leaders;
+        let view = self.inner.event_log.view();
+        let current = view.current();
+        let [old_leader, leader] = view.leaders;
 
         match target {
             // This is the most recently elected member, even if it is down. Each target falls back
@@ -453,20 +466,20 @@ impl Cluster {
                 old_leader.unwrap_or(*current.last().expect("a cluster has members"))
             }
             Target::Follower => {
-                let mut voters = event_log.voters().into_iter();
+                let mut voters = view.voters().into_iter();
                 voters.find(|member| Some(*member) != leader).unwrap_or(current[0])
             }
             Target::Trigger => unreachable!("a trigger puts its member in this place"),
             Target::LongestLog => current
                 .into_iter()
-                .min_by_key(|member| Reverse(event_log.members[*member].persisted))
+                .min_by_key(|member| Reverse(view.members[*member].persisted))
                 .expect("a cluster has members"),
             Target::ShortestLog => current
                 .into_iter()
-                .min_by_key(|member| event_log.members[*member].persisted)
+                .min_by_key(|member| view.members[*member].persisted)
                 .expect("a cluster has members"),
             Target::Newcomer => {
-                let voters = event_log.voters();
+                let voters = view.voters();
                 let learner = current.iter().find(|member| !voters.contains(member));
                 *learner.or(current.iter().max()).expect("a cluster has members")
             }
@@ -476,7 +489,7 @@ impl Cluster {
             Target::Member(member) if current.contains(&member) => member,
             // `current` lacks an initial member until some member has applied its bootstrap entry.
             Target::Member(member)
-                if member < self.plan().options.members && !event_log.is_removed(member) =>
+                if member < self.plan().options.members && !view.is_removed(member) =>
             {
                 member
             }
@@ -487,7 +500,7 @@ impl Cluster {
     /// Kills a member's process. With `power_cut`, its unsynced writes may be lost too. It stays
     /// down until each `kill_and_hold` is matched by a `release`.
     pub fn kill_and_hold(&self, member: usize, power_cut: bool) {
-        let view = self.inner.event_log.lock().members[member].clone();
+        let view = self.inner.event_log.view().members[member].clone();
         self.state(member).holds += 1;
         // A process that has already exited by itself does not count as crashed.
         if view.up && self.machine(member).exit().is_none() {
@@ -538,7 +551,7 @@ impl Cluster {
         let was_last_hold = state.holds == 0;
         drop(state);
 
-        if was_last_hold && !self.inner.event_log.lock().members[member].is_retired {
+        if was_last_hold && !self.inner.event_log.view().members[member].is_retired {
             self.inner.members[member].launch();
         }
     }
@@ -727,10 +740,4 @@ pub fn healthy_disk(options: &Options) -> DiskFaults {
         metadata_latency: Duration::from_micros(options.disks.metadata_latency_us),
         ..DiskFaults::none()
     }
-}
-
-/// Records that a member stopped without a fault, which is a violation.
-pub fn report_spurious_exit(event_log: &SharedEventLog, stop: &Stop) {
-    let at = event_log.now();
-    event_log.record_violation(EventLog::spurious_exit(at, stop.member, &stop.reason));
 }

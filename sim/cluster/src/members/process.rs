@@ -1,4 +1,4 @@
-//! The processes of one member: how each is started, and how its exit is checked.
+//! The processes of one member: how each is started, and why it has exited.
 
 use super::work::Worker;
 use crate::event_log::SharedEventLog;
@@ -14,11 +14,11 @@ use detcd_state::apply::operations::FEATURE_VERSION;
 use detcd_storage::LOST_ENTRIES;
 use detcd_timeline::record::EventKind;
 use sim_check::causes::Cause;
-use sim_check::guarantee::Guarantee;
+use sim_check::observation::{ExitKind, Observation};
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskCounters;
 use sim_machine::random::SimRng;
-use sim_machine::time::{MILLISECOND, Nanos};
+use sim_machine::time::Nanos;
 use sim_plan::Plan;
 use sim_plan::options::Options;
 use sim_plan::settings::TOKEN;
@@ -194,7 +194,7 @@ impl Slot {
         let mut members = if self.is_initial_member() {
             (0..options.members).collect()
         } else {
-            self.event_log.lock().current()
+            self.event_log.view().current()
         };
         if !members.contains(&member) {
             members.push(member);
@@ -235,7 +235,7 @@ impl Slot {
             return vec![second_peer_url(peer)];
         }
         if !self.is_initial_member()
-            && let Some(urls) = self.event_log.lock().urls.get(&peer)
+            && let Some(urls) = self.event_log.view().urls.get(&peer)
         {
             return urls.clone();
         }
@@ -262,11 +262,7 @@ impl Slot {
         drop(state);
 
         let version = if is_old { options.old_feature_version } else { FEATURE_VERSION };
-        self.event_log.started(self.member, version);
-        let mut event_log = self.event_log.lock();
-        event_log.members[self.member].window.configure(&options);
-        event_log.members[self.member].election_timeout = options.election_ms * MILLISECOND;
-        drop(event_log);
+        self.event_log.started(self.member, version, &options);
 
         let observer = Box::new(self.clone());
         let keeps_logs = !self.plan.is_endless;
@@ -301,7 +297,7 @@ impl Observer for Slot {
         );
     }
 
-    /// Checks the exit code and the last line on standard error, and tells the supervisor.
+    /// Tells the oracle and the supervisor about the exit.
     fn exited(&self, &Exit { code, ref last_line }: &Exit) {
         let boot = self.state().boot;
         let member = self.member;
@@ -314,20 +310,16 @@ impl Observer for Slot {
             None => self.state().is_terminated && text.is_empty(),
         };
 
-        // An orderly exit has code 0 and is silent. Any other prints its reason, and has code 6
-        // after a halt or a safety refusal, and otherwise code 1.
         let has_halted = matches!(stopped, Some(Some(StopReason::Halted(_))));
-        let failure_code = if has_halted || self.state().has_refused_to_start { 6 } else { 1 };
-        self.event_log.mark_exercised(Guarantee::CleanExit);
-        let is_correct = if is_orderly {
-            code == 0 && text.is_empty()
+        let kind = if is_orderly {
+            ExitKind::Orderly
+        } else if has_halted || self.state().has_refused_to_start {
+            ExitKind::Halt
         } else {
-            code == failure_code && !text.is_empty()
+            ExitKind::Failure
         };
-        if !is_correct {
-            let text = format!("m{member} exits with {code} and {text:?} after {stopped:?}");
-            self.event_log.fail(Guarantee::CleanExit, text);
-        }
+        let reason = &format!("{stopped:?}");
+        self.event_log.observe(Observation::Exited { member, code, message: &text, kind, reason });
 
         let (kind, reason) = match &stopped {
             Some(Some(reason)) => (reason.into(), format!("{reason:?}")),

@@ -4,10 +4,14 @@ use super::cluster::{Cluster, id_of};
 use crate::directories::DATA_DIR;
 use crate::event_log::images::AnyError;
 use crate::launcher::founder;
+use crate::network::addresses::peer_url;
 use detcd_env::MemDisk;
 use detcd_storage::{BackupFile, RestoreOptions};
+use detcd_timeline::record::EventKind;
 use sim_check::causes::Cause;
-use sim_check::history::History;
+use sim_check::history::{History, Peer};
+use sim_check::observation::Observation;
+use sim_check::scope::RunKind;
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskFaults;
 use std::path::Path;
@@ -21,7 +25,7 @@ use std::sync::Arc;
 pub async fn start_from_backup(cluster: &Cluster, backup: &[u8]) -> Result<(), AnyError> {
     let voters = cluster.current();
     let _down = Vec::from_iter(voters.iter().map(|voter| cluster.hold_down(*voter, false)));
-    cluster.event_log().lock().has_application = true;
+    cluster.event_log().observe(Observation::KindChanged(RunKind::Application));
     replace_data(cluster, &voters, backup, Arc::default()).await
 }
 
@@ -35,8 +39,7 @@ pub async fn replace_data(
     backup: &[u8],
     history: Arc<History>,
 ) -> Result<(), AnyError> {
-    let ids = voters.iter().map(|voter| (id_of(&cluster.plan().options, *voter), *voter)).collect();
-    cluster.event_log().restore(history, ids);
+    begin_history(cluster, voters, history);
     for &voter in voters {
         let disk = restored_disk(backup, voter, voters).await?;
         cluster.disk(voter).roll_back_to(&disk);
@@ -45,6 +48,26 @@ pub async fn replace_data(
         cluster.event_log().end(Cause::Damage, 1 << voter);
     }
     Ok(())
+}
+
+/// Tells the oracle that the log begins anew with `voters`, and with the state after `snapshot`.
+fn begin_history(cluster: &Cluster, voters: &[usize], snapshot: Arc<History>) {
+    let event_log = cluster.event_log();
+    let note = "all members are restored from a snapshot";
+    event_log.line(format_args!("{note}"));
+    event_log.add_to_timeline(None, || EventKind::Note(note.into()));
+
+    // A pending call holds an index into the history that is replaced below.
+    let is_idle = event_log.view().history.calls.iter().all(|call| call.outcome.is_some());
+    assert!(is_idle, "cannot restore while a request is in flight");
+
+    let id = |voter: &usize| id_of(&cluster.plan().options, *voter);
+    let peer = |voter: &usize| Peer { is_learner: false, urls: [peer_url(*voter)].into() };
+    let ids = voters.iter().map(|voter| (id(voter), *voter)).collect();
+    let members = voters.iter().map(|voter| (id(voter), peer(voter))).collect();
+    event_log.keep_history();
+    event_log.observe(Observation::Restored { snapshot, members, ids });
+    cluster.run_state().root_token = None;
 }
 
 /// A new disk with the data directory of `member` in a cluster of `voters`.

@@ -15,13 +15,13 @@ pub async fn wait_for_leader(cluster: &Cluster, members: &[usize]) {
 
 /// Whether all these members are up and follow the same running leader, in its term.
 pub fn agreed_leader(cluster: &Cluster, members: &[usize]) -> bool {
-    let event_log = cluster.event_log().lock();
-    let Some(leader) = event_log.members[members[0]].leader else { return false };
-    let leading = &event_log.members[leader];
+    let view = cluster.event_log().view();
+    let Some(leader) = view.members[members[0]].leader else { return false };
+    let leading = &view.members[leader];
     leading.up
         && leading.is_leader
         && members.iter().all(|member| {
-            let member = &event_log.members[*member];
+            let member = &view.members[*member];
             member.up && member.leader == Some(leader) && member.term == leading.term
         })
 }

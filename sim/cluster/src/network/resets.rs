@@ -16,7 +16,8 @@ use futures::{StreamExt, TryStreamExt};
 use prost::Message;
 use sim_check::causes::Cause;
 use sim_check::causes::ledger::ALL;
-use sim_check::invariants::containment;
+use sim_check::observation::Observation;
+use sim_machine::time::Nanos;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -136,8 +137,8 @@ impl ResettablePeer {
         let observed = batches.map_ok(move |mut batch| {
             // Only the first batch has a header.
             sender = sender.or(batch.header.as_ref().map(|header| header.from));
-            if let Some(id) = sender {
-                port.record_delivery(id);
+            if let Some(sender_id) = sender {
+                port.event_log.observe(Observation::Delivered { sender_id, receiver: port.member });
             }
 
             for message in messages_of(&mut reader, &batch) {
@@ -167,15 +168,6 @@ impl ResettablePeer {
         self.event_log.add_cause(Cause::BrokenConnections, ALL);
     }
 
-    /// Records that the link from the member with this ID works.
-    fn record_delivery(&self, sender_id: u64) {
-        let mut event_log = self.event_log.lock();
-        if let Some(&sender) = event_log.ids.get(&sender_id) {
-            event_log.ledger.delivered(sender, self.member);
-            event_log.members[sender].delivered_at = self.event_log.now();
-        }
-    }
-
     /// Records the term of a message that only a leader sends.
     fn record_leader_term(&self, message: &pb::RaftMessage) {
         let is_from_leader = matches!(
@@ -183,31 +175,28 @@ impl ResettablePeer {
             Some(Payload::Append(_) | Payload::Heartbeat(_) | Payload::Snapshot(_))
         );
         if is_from_leader {
-            self.event_log.lock().members[self.member].leader_message_term = message.term;
+            let term = message.term;
+            self.event_log.observe(Observation::LeaderMessage { receiver: self.member, term });
         }
     }
 
-    /// If a member refuses to send a snapshot because its files are corrupt, checks that it has
-    /// also reported the corruption for repair. `earlier_reports` is the length that
-    /// `reported_files` had when the request began.
-    fn check_rejection(&self, status: &Status, earlier_reports: usize) {
+    /// Tells the oracle if the member does not send a snapshot because its files are corrupt.
+    fn observe_rejection(&self, status: &Status, requested_at: Nanos) {
         if status.code() != Code::DataLoss {
             return;
         }
 
         let corruption = &self.internals.files.corruption;
         let is_pending = corruption.files() > 0 || corruption.wants_checkpoint();
-
-        // While the member is still trying to open its older checkpoint, the repair task may
-        // replace the file, or find that a rewrite has already done so.
-        let reports = self.event_log.lock().reported_files[earlier_reports..].to_vec();
-        let is_reported = reports.iter().any(|&(member, file)| {
-            member == self.member && status.message().contains(&data_file::file_name(file))
+        let words = status.message().split(|c: char| !c.is_ascii_alphanumeric() && c != '.');
+        let files = &Vec::from_iter(words.filter_map(data_file::parse_name));
+        let member = self.member;
+        self.event_log.observe(Observation::SnapshotWithheld {
+            member,
+            requested_at,
+            files,
+            is_pending,
         });
-
-        let is_known = is_pending || is_reported;
-        let now = self.event_log.now();
-        self.event_log.check(containment::check_reported(now, self.member, is_known));
     }
 
     /// Makes a snapshot transfer stall or fail partway.
@@ -216,7 +205,7 @@ impl ResettablePeer {
         let member = self.member;
 
         // Tell the checkers that each member which is receiving a snapshot may now fall behind.
-        let views = self.event_log.lock().members.clone();
+        let views = self.event_log.view().members.clone();
         for (receiver, view) in views.iter().enumerate() {
             if view.is_receiving_snapshot {
                 self.event_log.add_cause_for(
@@ -333,12 +322,12 @@ impl Peer for ResettablePeer {
         request: Request<pb::FetchSnapshotRequest>,
     ) -> RpcResult<Self::FetchSnapshotStream> {
         let port = self.clone();
-        let earlier_reports = self.event_log.lock().reported_files.len();
-        let check_rejection = move |status: &Status| port.check_rejection(status, earlier_reports);
+        let requested_at = self.event_log.now();
+        let observe_rejection = move |status: &Status| port.observe_rejection(status, requested_at);
 
         let opened = self.serve(self.service.fetch_snapshot(request)).await;
-        let chunks = opened.inspect_err(&check_rejection)?.into_inner();
-        let chunks = chunks.inspect_err(check_rejection);
+        let chunks = opened.inspect_err(&observe_rejection)?.into_inner();
+        let chunks = chunks.inspect_err(observe_rejection);
 
         // The transfer fails if the member's connections are reset while it runs.
         let event_log = self.event_log.clone();

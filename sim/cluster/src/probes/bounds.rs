@@ -1,12 +1,12 @@
 //! Samples the queues and tasks of the members during the run and after it.
 
-use super::backlog::Backlog;
+use super::backlog;
 use crate::members::cluster::Cluster;
 use crate::network::sockets;
 use detcd_server::Load;
 use sim_check::causes::Timing;
-use sim_check::guarantee::Guarantee;
-use sim_check::invariants::bounds::{Gauges, Limits, Sample};
+use sim_check::observation::Observation;
+use sim_check::observation::samples::{self, Gauges, LoadLimits};
 use sim_plan::Plan;
 use sim_plan::fault::Fault;
 use sim_plan::options::Mode;
@@ -36,25 +36,24 @@ pub async fn watch(cluster: Cluster) {
     loop {
         // A backlog is sampled before the sleep and checked after it, to see whether the log grew.
         let members = 0..cluster.slot_count();
-        let backlogs: Vec<_> = members.filter_map(|member| Backlog::of(&cluster, member)).collect();
+        let backlogs: Vec<_> =
+            members.filter_map(|member| backlog::sample(&cluster, member)).collect();
         tokio::time::sleep(POLL_INTERVAL).await;
-        for backlog in backlogs {
-            backlog.check_log(&cluster);
+        for earlier in backlogs {
+            let later = backlog::sample(&cluster, earlier.member);
+            cluster.event_log().observe(Observation::Backlog { earlier, later });
         }
 
         let limits = limits(&cluster);
         for member in 0..cluster.slot_count() {
             let Some(sample) = sample(&cluster, member) else { continue };
             record_reached_limits(&cluster, member);
-            if let Err(violation) = limits.check_busy(&sample) {
-                cluster.event_log().record_violation(violation);
-                return;
-            }
+            cluster.event_log().observe(Observation::Load { sample: &sample, limits: &limits });
         }
     }
 }
 
-/// Waits until each healed member has been seen idle, and reports a violation if one stays
+/// Waits until each healed member has been seen idle, and tells the oracle which ones stay
 /// busy. Call it after all clients have ended.
 pub async fn settle(cluster: &Cluster, healed: &[usize]) {
     let timeout = request_timeout(cluster.plan()) + DELAYED;
@@ -65,7 +64,7 @@ pub async fn settle(cluster: &Cluster, healed: &[usize]) {
         let members = busy.iter().map(|sample| sample.member).collect();
         busy = wait_until_idle(cluster, members, CLOSING).await;
     }
-    cluster.event_log().check(limits(cluster).check_idle(&busy));
+    cluster.event_log().observe(Observation::Settled { samples: &busy, limits: &limits(cluster) });
 }
 
 /// Waits until each member has been seen idle. Returns the last samples of those that were not,
@@ -74,7 +73,7 @@ async fn wait_until_idle(
     cluster: &Cluster,
     mut members: Vec<usize>,
     timeout: Duration,
-) -> Vec<Sample> {
+) -> Vec<samples::Load> {
     let limits = limits(cluster);
     let event_log = cluster.event_log();
     let until =
@@ -82,11 +81,10 @@ async fn wait_until_idle(
 
     loop {
         cluster.prune();
-        let mut busy: Vec<Sample> =
+        let mut busy: Vec<samples::Load> =
             members.iter().filter_map(|member| sample(cluster, *member)).collect();
-        busy.retain(|sample| limits.above_idle(sample).is_some());
+        busy.retain(|sample| sample.above_idle(&limits).is_some());
 
-        event_log.mark_exercised(Guarantee::BoundedQueues);
         if event_log.has_violation() {
             return Vec::new();
         }
@@ -137,12 +135,11 @@ fn record_reached_limits(cluster: &Cluster, member: usize) {
 }
 
 /// The current load of a member; `None` if it is down.
-fn sample(cluster: &Cluster, member: usize) -> Option<Sample> {
+fn sample(cluster: &Cluster, member: usize) -> Option<samples::Load> {
     let server = cluster.server(member)?;
     let queues = gauges(&server.internals.load());
     let charged_bytes = server.admission.held_bytes();
-    let at = cluster.event_log().now();
-    Some(Sample { at, member, queues, charged_bytes, tasks: cluster.tasks(member) })
+    Some(samples::Load { member, queues, charged_bytes, tasks: cluster.tasks(member) })
 }
 
 fn request_timeout(plan: &Plan) -> Duration {
@@ -178,7 +175,7 @@ fn burst_requests(faults: &[&Fault]) -> usize {
 
 /// Upper bounds on a member's queues and tasks, derived from what the plan's clients can send.
 /// `busy` applies at all times, and `idle` once the clients have ended.
-fn limits(cluster: &Cluster) -> Limits {
+fn limits(cluster: &Cluster) -> LoadLimits {
     let plan = cluster.plan();
     let options = &plan.options;
     let workload = &plan.workload;
@@ -196,7 +193,7 @@ fn limits(cluster: &Cluster) -> Limits {
     let timeout_ms = workload.timeout_ms.min(options.election_ms).max(1);
     let calls_per_caller = request_timeout(plan).as_millis() as usize / timeout_ms as usize + 1;
     // A script may have all of its requests and streams open concurrently.
-    let scripted = cluster.event_log().lock().scripted_requests;
+    let scripted = cluster.run_state().scripted_requests;
     let calls = callers * calls_per_caller + scripted;
 
     let scripted_faults = cluster.scripted_faults();
@@ -243,7 +240,7 @@ fn limits(cluster: &Cluster) -> Limits {
     let idle_tasks = TASKS_IDLE + (TASKS_PER_PEER + tcp_tasks) * plan.slots();
     let greedy = if options.has_low_memory_limit() { GREEDY_CALLS_MAX } else { 0 };
     let busy_tasks = idle_tasks + 3 * requests + 4 * streams + greedy;
-    Limits { busy: gauges(&busy), busy_tasks, idle: gauges(&idle), idle_tasks }
+    LoadLimits { busy: gauges(&busy), busy_tasks, idle: gauges(&idle), idle_tasks }
 }
 
 /// All gauges with their names. The pattern names every field, so a new field can't be forgotten.

@@ -1,5 +1,5 @@
-//! Checks that committed entries are durable on a quorum. It reads the durable image of each disk:
-//! what would be left after a power cut, without the page cache.
+//! Looks for the last committed entry in the durable image of each disk: what would be left after a
+//! power cut, without the page cache.
 
 use crate::directories::{DATA_DIR, wal_dir};
 use crate::members::cluster::Cluster;
@@ -10,20 +10,17 @@ use detcd_storage::{
     DataDir, StorageError, VoteFiles, WalOptions, replay_without_checkpoint, verify_file,
 };
 use futures::executor::block_on;
-use sim_check::invariants::raft::DurableEntry;
+use sim_check::observation::{DurableEntry, Observation};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Checks the disks as if the power of all members failed now.
+/// Has the oracle check the disks as if the power of all members failed now.
 pub fn check(cluster: &Cluster) {
     let event_log = cluster.event_log();
-    let index = event_log.lock().raft.highest_committed();
+    let index = event_log.view().log.commit_index;
     let images: Vec<DurableEntry> =
         (0..cluster.slot_count()).map(|member| read(cluster, member, index)).collect();
-
-    let at = event_log.now();
-    let checked = event_log.lock().raft.check_durable(at, &images);
-    event_log.check(checked);
+    event_log.observe(Observation::Disks(&images));
 }
 
 /// The state with which the member would start if its power failed now; `None` if recovery fails.

@@ -1,4 +1,4 @@
-//! Checks of internal state: queues, disks and values.
+//! Samples of internal state for the oracle: queues, disks, logs and values.
 
 pub(crate) mod backlog;
 pub mod bounds;

@@ -1,10 +1,9 @@
-//! Checks that all non-resident values are still readable whenever a member replaces data files.
+//! Lists the non-resident values whenever a member replaces data files.
 
 use crate::members::cluster::Cluster;
 use detcd_state::mvcc::{Location, Revision, Value};
-use sim_check::guarantee::{Guarantee, Violation};
-use sim_check::invariants::values;
-use sim_check::invariants::values::OnDisk;
+use sim_check::observation::Observation;
+use sim_check::observation::samples::ColdValue;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -14,41 +13,35 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The poll interval of `cold_within`, which must find a new data file before the member reads it.
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Checks the members until the run is over.
+/// Samples the members until the run is over.
 pub async fn watch(cluster: Cluster) {
     let mut seen_rewrites = vec![0; cluster.slot_count()];
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         for (member, seen) in seen_rewrites.iter_mut().enumerate() {
-            let rewrites = cluster.event_log().lock().members[member].rewrites;
+            let rewrites = cluster.event_log().view().members[member].rewrites;
             if *seen == rewrites {
                 continue;
             }
             *seen = rewrites;
 
-            cluster.event_log().mark_exercised(Guarantee::ValuesReachable);
-            if let Err(violation) = check(&cluster, member) {
-                cluster.event_log().record_violation(violation);
-                return;
-            }
+            let values = &values_on_disk(&cluster, member);
+            cluster.event_log().observe(Observation::ColdValues { member, values });
         }
     }
 }
 
-/// Checks that each value which is not in memory is in a data file that the member has open.
-fn check(cluster: &Cluster, member: usize) -> Result<(), Violation> {
-    let Some(server) = cluster.server(member) else { return Ok(()) };
-    let state = server.state.read();
-    let on_disk =
-        state.store.records(Revision::default()).filter_map(|record| match &record.value {
-            Value::Cold(location) => {
-                Some(OnDisk { revision: record.revision.main, file: location.file })
-            }
-            Value::Resident(_) => None,
-        });
-    values::check(cluster.event_log().now(), member, on_disk, |file| {
-        server.internals.files.get(file).is_some()
-    })
+/// The values that a member does not have in memory; none if it is down.
+fn values_on_disk(cluster: &Cluster, member: usize) -> Vec<ColdValue> {
+    let Some(server) = cluster.server(member) else { return Vec::new() };
+    let mut values = Vec::new();
+    for record in server.state.read().store.records(Revision::default()) {
+        if let Value::Cold(Location { file, .. }) = record.value {
+            let is_file_open = server.internals.files.get(file).is_some();
+            values.push(ColdValue { revision: record.revision.main, file, is_file_open });
+        }
+    }
+    values
 }
 
 /// A key of the workload whose newest value is only in a data file.

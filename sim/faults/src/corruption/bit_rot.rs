@@ -6,7 +6,7 @@ use detcd_env::{Disk, SECTOR_BYTES};
 use detcd_state::mvcc::Location;
 use detcd_storage::data_file;
 use futures::executor::block_on;
-use sim_check::invariants::raft::Fact;
+use sim_check::observation::Fact;
 use sim_cluster::directories::{checkpoint_dir, wal_dir};
 use sim_cluster::members::cluster::Cluster;
 use sim_machine::disk::SimDisk;
@@ -151,7 +151,7 @@ pub(crate) async fn corrupt_incoming_snapshot(
     // The files that existed when the transfer was first seen.
     let mut before: Option<Vec<PathBuf>> = None;
     while Instant::now() < until {
-        if !cluster.event_log().lock().members[member].is_receiving_snapshot {
+        if !cluster.event_log().view().members[member].is_receiving_snapshot {
             before = None;
             wait_for_transfer(cluster, until).await.ok()?;
             continue;
@@ -183,7 +183,7 @@ pub(crate) async fn corrupt_outgoing_snapshot(
         wait_for_transfer(cluster, until).await.ok()?;
 
         let files = durable_data_files(cluster, member);
-        if cluster.event_log().lock().members[member].is_leader && !files.is_empty() {
+        if cluster.event_log().view().members[member].is_leader && !files.is_empty() {
             let path = rng.pick(&files).clone();
             let bytes = cluster.disk(member).durable_bytes(&path)?.len() as u64;
             let offset = bytes.checked_sub(1 + rng.below(FOOTER_BYTES))?;

@@ -1,5 +1,4 @@
-//! Corrupts values in the memory of members, and checks after the faults that the corruption is
-//! gone.
+//! Corrupts values in the memory of members, and finds out where the corruption is left.
 
 use bytes::Bytes;
 use detcd_server::Handle;
@@ -7,8 +6,8 @@ use detcd_state::mvcc::fault_injection::find_corrupt_on_disk;
 use detcd_state::mvcc::{Recheck, Revision, Value};
 use detcd_storage::data_file::Stored;
 use detcd_storage::record::RecordRevision;
-use sim_check::invariants::containment::{self, DETECTION_TIME_MAX};
-use sim_check::invariants::raft::Fact;
+use sim_check::checkers::DETECTION_TIME_MAX;
+use sim_check::observation::{Fact, Observation};
 use sim_cluster::members::cluster::Cluster;
 use sim_plan::fault::Fault;
 use std::time::Duration;
@@ -58,15 +57,15 @@ pub(crate) async fn corrupt(cluster: &Cluster, fault: &Fault) {
     }
 
     // Other faults may delay the repair, so its deadline holds only without them.
-    let is_undisturbed = !cluster.plan().is_scripted
-        && cluster.plan().actions.iter().all(|action| {
-            matches!(action.fault, Fault::CorruptMemory { .. } | Fault::TransferLeader { .. })
-        });
+    let is_undisturbed = cluster.plan().actions.iter().all(|action| {
+        matches!(action.fault, Fault::CorruptMemory { .. } | Fault::TransferLeader { .. })
+    });
     // Wait in either case, so that later faults in the plan do not affect the schedule.
     tokio::time::sleep(Duration::from_nanos(DETECTION_TIME_MAX)).await;
     if is_undisturbed {
         record_intact_members(cluster, &[member]);
-        report(cluster, &[member]);
+        report_written_values(cluster, &[member]);
+        event_log.observe(Observation::DetectionTimeOver { member });
     }
 }
 
@@ -75,7 +74,7 @@ pub(crate) async fn corrupt(cluster: &Cluster, fault: &Fault) {
 async fn wait_until_checkpoint_is_near(cluster: &Cluster, member: usize) -> i64 {
     let entries = cluster.plan().options.checkpoint_entries;
     for _ in 0..POLLS_MAX {
-        let view = cluster.event_log().lock().members[member].clone();
+        let view = cluster.event_log().view().members[member].clone();
         if view.up && view.applied + NEARLY_DUE_ENTRIES >= view.checkpoint_index + entries {
             return view.checkpoint_revision + 1;
         }
@@ -98,7 +97,7 @@ fn corrupt_value(server: &Handle, revision: Revision) -> Option<Bytes> {
     }
 }
 
-/// Waits for the member's checkpoint that covers `revision`, and fails the run if it contains the
+/// Waits for the member's checkpoint that covers `revision`, and tells the oracle if it has the
 /// corrupt value `flipped`. Gives up if the member restarts.
 async fn watch_data_files(cluster: Cluster, member: usize, revision: Revision, flipped: Bytes) {
     let boot = cluster.boots(member);
@@ -108,15 +107,15 @@ async fn watch_data_files(cluster: Cluster, member: usize, revision: Revision, f
             return;
         }
 
-        let checkpointed = cluster.event_log().lock().members[member].checkpoint_revision;
+        let checkpointed = cluster.event_log().view().members[member].checkpoint_revision;
         let Some(server) = cluster.server(member) else { continue };
         if checkpointed < revision.main {
             continue;
         }
 
         if is_in_data_file(&server, revision, &flipped).await {
-            let at = cluster.event_log().now();
-            cluster.event_log().record_violation(containment::persisted(at, member, revision.main));
+            let revision = revision.main;
+            cluster.event_log().observe(Observation::CorruptValueOnDisk { member, revision });
         }
         return;
     }
@@ -151,18 +150,18 @@ fn hash_difference(server: &Handle) -> u64 {
     }
 }
 
-/// Tells the Raft checker which corrupted members are intact again: their state hash is right for
+/// Tells the oracle which corrupted members are intact again: their state hash is right for
 /// their applied index, and their memory has no corruption. That can happen without a repair, if
 /// the corrupt value was compacted away or read from the disk again.
 fn record_intact_members(cluster: &Cluster, members: &[usize]) {
     for member in members {
-        let is_damaged = cluster.event_log().lock().corruption[*member].since.is_some();
+        let is_damaged = cluster.event_log().view().corruption[*member].since.is_some();
         let Some(server) = cluster.server(*member) else { continue };
         if !is_damaged {
             continue;
         }
 
-        let agrees = cluster.event_log().lock().raft.has_agreed_state(*member);
+        let agrees = cluster.event_log().view().log.has_agreed_state(*member);
         if agrees && hash_difference(&server) == 0 && !server.state.read().store.is_corrupt() {
             cluster.event_log().fact(*member, Fact::Intact);
         }
@@ -172,30 +171,16 @@ fn record_intact_members(cluster: &Cluster, members: &[usize]) {
 /// Whether none of these members has a corrupt state or regards its state as corrupt.
 pub(crate) fn is_over(cluster: &Cluster, members: &[usize]) -> bool {
     record_intact_members(cluster, members);
-    let event_log = cluster.event_log().lock();
-    members.iter().all(|member| {
-        let corruption = &event_log.corruption[*member];
-        corruption.since.is_none() && corruption.quarantined_at.is_none()
-    })
+    members.iter().all(|member| cluster.event_log().view().corruption[*member].is_over())
 }
 
-/// Fails the run if one of these members is still corrupt, or has written a corrupt value to disk,
-/// where it would have a valid checksum.
-pub(crate) fn report(cluster: &Cluster, members: &[usize]) {
-    let at = cluster.event_log().now();
-    for member in members {
-        let server = cluster.server(*member);
+/// Tells the oracle which of these members have written a corrupt value to disk.
+pub(crate) fn report_written_values(cluster: &Cluster, members: &[usize]) {
+    for &member in members {
+        let server = cluster.server(member);
         let written = server.and_then(|server| find_corrupt_on_disk(&server.state.read().store));
-        if let Some(Revision { main, .. }) = written {
-            return cluster.event_log().record_violation(containment::persisted(at, *member, main));
-        }
-        let corruption = cluster.event_log().lock().corruption[*member];
-        if corruption.since.is_some() || corruption.quarantined_at.is_some() {
-            return cluster.event_log().record_violation(containment::not_found(
-                at,
-                *member,
-                &corruption,
-            ));
+        if let Some(Revision { main: revision, .. }) = written {
+            cluster.event_log().observe(Observation::CorruptValueOnDisk { member, revision });
         }
     }
 }

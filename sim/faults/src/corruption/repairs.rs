@@ -4,7 +4,7 @@
 use detcd_storage::data_file;
 use detcd_storage::manifest::Manifest;
 use sim_check::causes::Cause;
-use sim_check::invariants::raft::each;
+use sim_check::member_set::each;
 use sim_cluster::directories::{DATA_DIR, checkpoint_dir, wal_dir};
 use sim_cluster::members::cluster::Cluster;
 use sim_machine::timer;
@@ -33,15 +33,14 @@ pub async fn watch(cluster: Cluster) {
 fn is_working(cluster: &Cluster, member: usize) -> bool {
     let damaged_at = cluster.state(member).damaged_at;
     let needs_checkpoint = cluster.state(member).checkpoints_corrupt;
-    let event_log = cluster.event_log().lock();
-    let view = &event_log.members[member];
-    let corruption = event_log.corruption[member];
+    let view = cluster.event_log().view();
+    let own = &view.members[member];
 
     // The damage may have been a deleted manifest, which only a newer checkpoint makes up for.
-    let has_checkpoint = !needs_checkpoint || view.checkpointed_at > damaged_at;
-    let has_caught_up = view.leader.is_some() && view.applied == event_log.raft.highest_committed();
-    let is_trusted = corruption.since.is_none() && corruption.quarantined_at.is_none();
-    has_checkpoint && has_caught_up && is_trusted && !view.is_recovering
+    let has_checkpoint = !needs_checkpoint || own.checkpointed_at > damaged_at;
+    let has_caught_up = own.leader.is_some() && own.applied == view.log.commit_index;
+    let is_trusted = view.corruption[member].is_over();
+    has_checkpoint && has_caught_up && is_trusted && !own.is_recovering
 }
 
 /// Whether no damaged or unreadable file is left, the WAL exists, and no manifest names a deleted

@@ -23,6 +23,7 @@ use sim_machine::clock::SimClock;
 use sim_machine::random::SimRng;
 use sim_machine::time::{Nanos, SECOND};
 use sim_machine::timer::sleep;
+use sim_scenario::internals::Assertions;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -124,7 +125,7 @@ impl Backup {
         drop(rivals);
 
         // `None`, for an archive with nothing to restore yet, compares below any `Some`.
-        let acknowledged = event_log.lock().acknowledged_revision;
+        let acknowledged = event_log.view().acknowledged_revision;
         let deadline = event_log.now() + CATCH_UP_MAX;
         while self.step(&mut process, &mut rng).await < Some(acknowledged) {
             if event_log.now() > deadline {

@@ -5,10 +5,12 @@ use super::{Backup, COMMAND_TIMEOUT, RestorableRevision};
 use detcd_archive::{Error, RecoveryPoint, Scope, Timestamp};
 use sim_check::guarantee::Guarantee::{ArchiveIsComplete, ArchiveIsExact};
 use sim_check::history::{Image, Restore};
+use sim_check::observation::Observation;
 use sim_cluster::event_log::images;
 use sim_machine::random::SimRng;
 use sim_machine::time::{MILLISECOND, Nanos, SECOND};
 use sim_machine::timer::sleep;
+use sim_scenario::internals::Assertions;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +23,7 @@ pub(super) async fn run(backup: Arc<Backup>, mut rng: SimRng) {
 
         // These points may be in a gap, or expired. If they can be restored, they must be exact.
         let point = if rng.chance(500) {
-            let newest = event_log.lock().acknowledged_revision;
+            let newest = event_log.view().acknowledged_revision;
             RecoveryPoint::Revision(newest - rng.log_between(1, 60) as i64)
         } else {
             let now_ms = (event_log.now() / MILLISECOND) as i64;
@@ -122,7 +124,7 @@ async fn restore(
         }
         RecoveryPoint::Latest => {}
     }
-    event_log.lock().history.restores.push(restore);
+    event_log.observe(Observation::ArchiveRestored(restore));
     Ok(())
 }
 

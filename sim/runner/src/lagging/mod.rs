@@ -21,6 +21,7 @@ use sim_machine::timer;
 use sim_plan::fault::{Direction, Fault, Target};
 use sim_plan::settings;
 use sim_scenario::Cluster;
+use sim_scenario::internals::Assertions;
 use std::time::Duration;
 use tokio::time::Instant;
 

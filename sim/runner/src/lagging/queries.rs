@@ -168,7 +168,7 @@ fn maintenance(method: &str, caller: &mut Caller) -> Query {
         "Snapshot" => Query::Snapshot,
         "MoveLeader" => {
             let target = *caller.rng.pick(&caller.cluster.endpoints());
-            let target_id = caller.event_log().lock().id_of(target).unwrap_or(NO_MEMBER);
+            let target_id = caller.event_log().view().id_of(target).unwrap_or(NO_MEMBER);
             Query::Timed(Request::MoveLeader(MoveLeaderRequest { target_id }))
         }
         "Downgrade" => {

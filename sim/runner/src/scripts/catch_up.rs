@@ -1,11 +1,12 @@
 //! A follower misses most of the entries that members retain, and the leader dies as it returns.
-//! The next leader must catch it up from the log, which `invariants/catch_up.rs` checks.
+//! The next leader must catch it up from the log, which `snapshot_offers.rs` checks.
 //!
 //! Random faults rarely leave a follower this far behind, because their clients write little.
 
 use super::{election_limit, election_timeout, healthy_voters, put};
 use sim_check::guarantee::Guarantee;
 use sim_cluster::members::waiting::wait_for_leader;
+use sim_scenario::internals::Assertions;
 use sim_scenario::{Cluster, Member, sleep, timeout};
 
 /// The most bytes that the follower misses, which limits the CPU time of the check.
@@ -54,7 +55,7 @@ async fn fill_window(cluster: &Cluster, leader: Member, followers: &[Member]) ->
         put(cluster, leader, &value).await.ok()?;
     }
 
-    let index = sim.event_log().lock().members[leader].applied;
+    let index = sim.event_log().view().members[leader].applied;
     for follower in followers {
         let checkpointed = sim.spawn_in_process(*follower, |server| async move {
             server.internals.checkpoints.wait_for(index).await;

@@ -6,6 +6,7 @@ use super::{election_limit, election_timeout, healthy_voters, put};
 use sim_check::guarantee::Guarantee;
 use sim_cluster::members::copies::CopyKind;
 use sim_cluster::network::addresses::second_peer_url;
+use sim_scenario::internals::Assertions;
 use sim_scenario::{Cluster, Error, SimRng, pb, sleep, timeout};
 
 /// How the cluster has mishandled a second process of the member in the given slot.

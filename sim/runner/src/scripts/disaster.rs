@@ -9,12 +9,13 @@
 use super::{election_limit, election_timeout, retry};
 use crate::worlds::partial_restore;
 use detcd_proto::Error::{Compacted, MemberExists, PeerUrlExists, UnhealthyCluster};
-use sim_check::guarantee::{Guarantee, Violation};
-use sim_check::invariants::raft::Fact;
+use sim_check::guarantee::{Finding, Guarantee};
+use sim_check::observation::Fact;
 use sim_cluster::event_log::SharedEventLog;
 use sim_cluster::members::waiting::wait_for_leader;
 use sim_cluster::network::addresses::peer_url;
 use sim_plan::Disaster;
+use sim_scenario::internals::Assertions;
 use sim_scenario::pb::mvccpb::KeyValue;
 use sim_scenario::{Client, Cluster, Error, Instant, Member, millis, pb, secs, sleep};
 use std::time::Duration;
@@ -22,14 +23,14 @@ use std::time::Duration;
 /// How long one call may take.
 const TIMEOUT: Duration = secs(1);
 
-type Checked<T> = Result<T, Violation>;
+type Checked<T> = Result<T, Finding>;
 
 /// Executes a disaster, if all members are up and intact.
 pub(super) async fn run(cluster: &Cluster, disaster: Disaster) {
     let sim = cluster.internals();
     let all = Vec::from_iter(0..sim.plan().options.members);
     let is_intact = |member: &Member| cluster.is_running(*member) && !sim.is_corrupt(*member);
-    let voters = sim.event_log().lock().voters();
+    let voters = sim.event_log().view().voters();
     if voters != all || !all.iter().all(is_intact) {
         return;
     }
@@ -37,7 +38,9 @@ pub(super) async fn run(cluster: &Cluster, disaster: Disaster) {
     let survivor = disaster.survivor;
     let others = all.iter().copied().filter(|member| *member != survivor).collect();
     let recovery = Recovery { cluster, event_log: sim.event_log(), all, survivor, others };
-    sim.event_log().check(recovery.recover(disaster).await);
+    if let Err(Finding { guarantee, reason }) = recovery.recover(disaster).await {
+        sim.event_log().fail(guarantee, reason);
+    }
 }
 
 /// The operator's steps before, during and after a disaster.
@@ -81,7 +84,7 @@ impl Recovery<'_> {
         self.write_without_survivor(disaster.missed_writes).await;
         let held = self.retry("what it holds", async || self.read_keyspace(0).await).await?;
         let Some(before) = held else { unreachable!("the newest revision is not compacted") };
-        let Some((applied, ..)) = event_log.lock().raft.last_applied(survivor) else {
+        let Some(applied) = event_log.view().log.last_applied(survivor) else {
             return Ok(());
         };
 
@@ -132,8 +135,8 @@ impl Recovery<'_> {
     /// describes the request in the text of the violation.
     async fn retry<T>(&self, asked: &str, call: impl AsyncFn() -> Result<T, Error>) -> Checked<T> {
         retry(election_limit(self.cluster) + TIMEOUT, call).await.map_err(|error| {
-            let text = format!("m{} does not answer {asked}: {error}", self.survivor);
-            self.violation(Guarantee::Liveness, text)
+            let reason = format!("m{} does not answer {asked}: {error}", self.survivor);
+            Finding { guarantee: Guarantee::Liveness, reason }
         })
     }
 
@@ -160,8 +163,9 @@ impl Recovery<'_> {
         self.wait_for_silence(down).await;
         let removed = self.client(self.survivor).remove_member(up[0]).await;
         if !removed.as_ref().is_err_and(|error| error.is(UnhealthyCluster)) {
-            let text = format!("m{down:?} are down, and removing m{} returned {removed:?}", up[0]);
-            return Err(self.violation(Guarantee::MembershipSafety, text));
+            let reason =
+                format!("m{down:?} are down, and removing m{} returned {removed:?}", up[0]);
+            return Err(Finding { guarantee: Guarantee::MembershipSafety, reason });
         }
         self.event_log.reach("removal rejected to protect the quorum");
 
@@ -177,7 +181,7 @@ impl Recovery<'_> {
             let began_at = self.event_log.now();
             sleep(3 * election_timeout(self.cluster)).await;
 
-            let views = &self.event_log.lock().members;
+            let views = &self.event_log.view().members;
             if stopped.iter().all(|member| views[*member].delivered_at <= began_at) {
                 return;
             }
@@ -205,8 +209,8 @@ impl Recovery<'_> {
         down.end();
         self.wait_for_leader(&[]).await;
         added.map_err(|error| {
-            let text = format!("member add failed with four of five members healthy: {error}");
-            self.violation(Guarantee::MembershipSafety, text)
+            let reason = format!("member add failed with four of five members healthy: {error}");
+            Finding { guarantee: Guarantee::MembershipSafety, reason }
         })
     }
 
@@ -235,12 +239,12 @@ impl Recovery<'_> {
 
         let old = before.keys.len();
         let new = now.keys.len();
-        let text = format!(
+        let reason = format!(
             "m{}, {when}, serves different keys at revision {} than before: {new}, previously \
              {old}",
             self.survivor, before.revision
         );
-        Err(self.violation(Guarantee::Linearizability, text))
+        Err(Finding { guarantee: Guarantee::Linearizability, reason })
     }
 
     /// Checks that the survivor is the only member.
@@ -253,9 +257,9 @@ impl Recovery<'_> {
         if urls == [peer_url(self.survivor)] {
             return Ok(());
         }
-        let text =
+        let reason =
             format!("m{} was forced into a single-member cluster, but has {urls:?}", self.survivor);
-        Err(self.violation(Guarantee::MembershipSafety, text))
+        Err(Finding { guarantee: Guarantee::MembershipSafety, reason })
     }
 
     /// Starts old members with their old disks, and checks for a while that they neither follow the
@@ -271,21 +275,21 @@ impl Recovery<'_> {
         let until = Instant::now() + 8 * election_timeout(self.cluster);
         while Instant::now() < until {
             sleep(millis(20)).await;
-            let views = self.event_log.lock().members.clone();
+            let views = self.event_log.view().members.clone();
             let follower = returning.iter().find(|member| {
                 let view = &views[**member];
                 view.up && view.leader == Some(self.survivor)
             });
             if let Some(member) = follower {
-                let text =
+                let reason =
                     format!("m{member} was permanently excluded, but rejoined as a follower");
-                return Err(self.violation(Guarantee::MembershipSafety, text));
+                return Err(Finding { guarantee: Guarantee::MembershipSafety, reason });
             }
             if returning.iter().any(|member| views[*member].is_leader)
                 || !views[self.survivor].is_leader
             {
-                let text = format!("m{returning:?} took leadership from m{}", self.survivor);
-                return Err(self.violation(Guarantee::MembershipSafety, text));
+                let reason = format!("m{returning:?} took leadership from m{}", self.survivor);
+                return Err(Finding { guarantee: Guarantee::MembershipSafety, reason });
             }
         }
         self.event_log.reach("old member returned to a new cluster");
@@ -318,9 +322,5 @@ impl Recovery<'_> {
         let slot = self.cluster.internals().slot_count() + usize::from(is_learner);
         let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(slot)], is_learner };
         self.client(asked).call(request).await.map(drop)
-    }
-
-    fn violation(&self, guarantee: Guarantee, text: String) -> Violation {
-        Violation::new(guarantee, Some(self.event_log.now()), text)
     }
 }

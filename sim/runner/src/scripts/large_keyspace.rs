@@ -13,6 +13,7 @@ use detcd_state::auth::Identity;
 use sim_check::guarantee::Guarantee;
 use sim_plan::post_heal_check::PostHealCheck;
 use sim_scenario::Cluster;
+use sim_scenario::internals::Assertions;
 use std::time::Duration;
 
 /// The number of keys to write. It exceeds the number of records that a task may visit without

@@ -9,6 +9,7 @@ use sim_check::guarantee::Guarantee;
 use sim_cluster::clients::operator;
 use sim_cluster::event_log::SharedEventLog;
 use sim_cluster::members::waiting::wait_for_leader;
+use sim_scenario::internals::Assertions;
 use sim_scenario::{Client, Cluster, Member, Target, join, millis, sleep};
 use std::time::Duration;
 
@@ -145,7 +146,7 @@ async fn grant(cluster: &Cluster) -> Option<i64> {
 }
 
 fn has_expired(cluster: &Cluster, id: i64) -> bool {
-    event_log(cluster).lock().leases[&id].is_end
+    event_log(cluster).view().leases[&id].is_end
 }
 
 /// Restarts the leader, or asks it to transfer leadership. Returns whether a new term has a leader

@@ -79,7 +79,7 @@ async fn run_check(cluster: &Cluster, check: PostHealCheck, script: impl AsyncFn
 /// Returns the leader and its followers, if there are three or more voters and all are intact.
 async fn healthy_voters(cluster: &Cluster) -> Option<(Member, Vec<Member>)> {
     let sim = cluster.internals();
-    let mut voters = sim.event_log().lock().voters();
+    let mut voters = sim.event_log().view().voters();
     let is_intact = !voters.iter().any(|member| sim.is_corrupt(*member));
     if !is_intact || voters.len() < 3 || voters != sim.endpoints() {
         return None;
@@ -89,7 +89,7 @@ async fn healthy_voters(cluster: &Cluster) -> Option<(Member, Vec<Member>)> {
     if !agreed_leader(sim, &voters) {
         return None;
     }
-    let leader = sim.event_log().lock().members[voters[0]].leader?;
+    let leader = sim.event_log().view().members[voters[0]].leader?;
     voters.retain(|member| *member != leader);
     Some((leader, voters))
 }

@@ -15,6 +15,7 @@ use sim_check::guarantee::Guarantee;
 use sim_cluster::directories::{DATA_DIR, checkpoint_dir, wal_dir};
 use sim_cluster::members::waiting::{agreed_leader, limit, wait_for_leader, wait_until};
 use sim_plan::options::Mode;
+use sim_scenario::internals::Assertions;
 use sim_scenario::{Client, Cluster, Error, Fault, SimRng, Target, millis, secs, sleep};
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -49,7 +50,7 @@ enum SpaceError {
 pub(super) async fn check(cluster: &Cluster) {
     let plan = cluster.internals().plan();
     let event_log = cluster.internals().event_log();
-    let all = event_log.lock().voters();
+    let all = event_log.view().voters();
     let can_run = plan.options.quotas.is_empty()
         && !plan.corrupts_memory()
         && matches!(plan.mode, Mode::Safety | Mode::CrashAndCorrupt)
@@ -106,7 +107,7 @@ async fn restart_with_orphan(cluster: &Cluster, member: usize) -> Result<(), Spa
     let _disk_may_fail = block_on(cluster.internals().disk(member).create(&path));
     cluster.restart(member);
     wait_for_no_orphans(cluster, &[member]).await?;
-    let all = cluster.internals().event_log().lock().voters();
+    let all = cluster.internals().event_log().view().voters();
     wait_for_leader(cluster.internals(), &all).await;
     Ok(())
 }
@@ -203,7 +204,7 @@ fn roles(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Option<(usize, V
     let (leaders, mut followers): (Vec<usize>, Vec<usize>) = all
         .iter()
         .copied()
-        .partition(|member| cluster.internals().event_log().lock().members[*member].is_leader);
+        .partition(|member| cluster.internals().event_log().view().members[*member].is_leader);
     let [leader] = leaders[..] else { return None };
     rng.shuffle(&mut followers);
     Some((leader, followers))

@@ -6,6 +6,7 @@ use sim_check::guarantee::Guarantee;
 use sim_cluster::members::waiting::wait_for_leader;
 use sim_cluster::network::addresses::peer_address;
 use sim_cluster::network::host_names::peer_urls;
+use sim_scenario::internals::Assertions;
 use sim_scenario::{Cluster, Error, Member, pb, sleep};
 
 /// An operation that keeps failing.
@@ -20,7 +21,7 @@ enum OperationError {
 /// Runs the check, if all voters have been healed.
 pub(super) async fn check(cluster: &Cluster) {
     let sim = cluster.internals();
-    let all = sim.event_log().lock().voters();
+    let all = sim.event_log().view().voters();
     if all.len() < 3 || all != sim.endpoints() {
         return;
     }

@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Injects the faults, and returns when none is left to begin.
 pub(super) async fn run(cluster: Cluster, setup: Setup, faults: Rc<ControlledFaults>, tap: Tap) {
     // Some faults bring their own clients, which would stop at the end of the phase.
-    cluster.event_log().lock().phase_end = Nanos::MAX;
+    cluster.run_state().phase_end = Nanos::MAX;
 
     match setup.kind {
         Kind::Plan(_) => run_plan(cluster, faults).await,
@@ -44,7 +44,7 @@ async fn run_plan(cluster: Cluster, faults: Rc<ControlledFaults>) {
     let plan = cluster.plan();
     let event_log = cluster.event_log();
     let start = Instant::now();
-    event_log.lock().phase_end = event_log.now() + plan.duration_ms * MILLISECOND;
+    cluster.run_state().phase_end = event_log.now() + plan.duration_ms * MILLISECOND;
     clients::start(&cluster);
 
     let end_ms = plan.workload.diagnose_at_ms.unwrap_or(plan.duration_ms);
@@ -64,5 +64,5 @@ async fn run_plan(cluster: Cluster, faults: Rc<ControlledFaults>) {
     }
 
     clients::join(&cluster).await;
-    event_log.lock().phase_end = Nanos::MAX;
+    cluster.run_state().phase_end = Nanos::MAX;
 }

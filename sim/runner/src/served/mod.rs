@@ -20,7 +20,9 @@ use recording::Recording;
 use sim_bridge::message::{Input, Output, Outside};
 use sim_bridge::setup::{Kind, Setup};
 use sim_check::guarantee::Guarantee;
+use sim_check::observation::Observation;
 use sim_check::outcome::Outcome;
+use sim_check::scope::RunKind;
 use sim_cluster::caller::tap::Tap;
 use sim_cluster::members::cluster::Cluster;
 use sim_cluster::members::restore;
@@ -31,6 +33,7 @@ use sim_faults::controlled::ControlledFaults;
 use sim_machine::time::{MILLISECOND, Nanos};
 use sim_machine::timer;
 use sim_plan::Plan;
+use sim_scenario::internals::Assertions;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -65,7 +68,7 @@ async fn script(
     exchange: &impl Fn(Duration, Vec<Output>) -> Vec<Input>,
 ) -> Vec<String> {
     let event_log = cluster.event_log();
-    event_log.lock().has_application = true;
+    event_log.observe(Observation::KindChanged(RunKind::Served));
     if let Some(backup) = &setup.backup
         && let Err(error) = restore::start_from_backup(&cluster, backup).await
     {

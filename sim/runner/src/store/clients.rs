@@ -15,7 +15,8 @@ use detcd_state::auth::Identity;
 use sim_check::generator::Generator;
 use sim_check::guarantee::{Finding, Guarantee};
 use sim_check::history::calls::{Request, Response};
-use sim_check::history::{Call, Stream, requests};
+use sim_check::history::{Stream, requests};
+use sim_check::observation::{Observation, StreamChange};
 use sim_cluster::event_log::images;
 use sim_machine::random::SimRng;
 use sim_machine::timer::{sleep, timeout};
@@ -205,8 +206,9 @@ impl Client {
             // this task at any moment.
             let context = self.recorder.begin();
             let stream = Stream { context: context.clone(), is_slow: true, ..Stream::default() };
-            let number = event_log.lock().history.streams.len();
-            event_log.lock().history.streams.push(stream);
+            let number = event_log.view().history.streams.len();
+            event_log.observe(Observation::Stream(stream));
+            let update = |change| event_log.observe(Observation::StreamChanged { number, change });
 
             let pause_ms = self.rng.log_between(10, 1_000);
             for round in 0..20 {
@@ -218,15 +220,13 @@ impl Client {
                     RequestUnion::CancelRequest(cancel) => session.cancel(cancel.watch_id),
                     RequestUnion::ProgressRequest(_) => session.request_progress(),
                 }
-                event_log.lock().history.streams[number].requests.push((event_log.now(), request));
+                update(StreamChange::Sent(request));
                 self.pause(pause_ms).await;
 
                 for _ in 0..self.rng.below(20) {
                     let Some(response) = next_response(&mut session).await else { break };
-                    let context = self.recorder.end(&context);
-                    let stream = &mut event_log.lock().history.streams[number];
-                    stream.responses.push((event_log.now(), response));
-                    stream.context = context;
+                    update(StreamChange::Received(response));
+                    update(StreamChange::Context(self.recorder.end(&context)));
                 }
             }
         }
@@ -249,20 +249,11 @@ async fn next_response(session: &mut WatchSession) -> Option<WatchResponse> {
 async fn record(server: &Handle, recorder: &HistoryRecorder, request: Request) -> Option<Response> {
     let event_log = &recorder.event_log;
     let context = recorder.begin();
-    let call = Call { context: context.clone(), request: request.clone(), outcome: None };
-    let number = event_log.lock().history.calls.len();
-    event_log.lock().history.calls.push(call);
+    let number = event_log.record_call(context.clone(), request.clone());
 
     let outcome = serve(server, request).await.map_err(to_status);
-    let context = recorder.end(&context);
-
-    let now = event_log.now();
-    let event_log = &mut *event_log.lock();
-    let call = &mut event_log.history.calls[number];
-    call.context = context;
-    call.outcome = Some(outcome.map_err(|status| (status.code(), status.message().to_string())));
-    event_log.trace.line(now, format_args!("c{} <- m0 #{number} {call}", call.context.client));
-    call.response().cloned()
+    event_log.record_return(number, recorder.end(&context), &outcome);
+    outcome.ok()
 }
 
 /// Admits a call as the client port does, so that it has to reserve its memory. The call is

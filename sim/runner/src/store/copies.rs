@@ -24,6 +24,7 @@ use sim_machine::random::SimRng;
 use sim_machine::timer::{sleep, timeout};
 use sim_plan::Plan;
 use sim_plan::fault::Damage;
+use sim_scenario::internals::Assertions;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;

@@ -8,7 +8,8 @@ use detcd_server::{Handle, Server, ServerConfig, StartError, StopReason};
 use madsim::runtime::NodeHandle;
 use prost::Message;
 use sim_check::guarantee::{Finding, Guarantee};
-use sim_check::history::{Context, Entry, Limits, Window};
+use sim_check::history::{Context, Limits, Window};
+use sim_check::observation::Observation;
 use sim_cluster::directories::DATA_DIR;
 use sim_cluster::event_log::SharedEventLog;
 use sim_cluster::launcher::EPOCH;
@@ -17,6 +18,7 @@ use sim_machine::disk::SimDisk;
 use sim_machine::secrets::SimSecrets;
 use sim_machine::timer::timeout;
 use sim_plan::Plan;
+use sim_scenario::internals::Assertions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -140,16 +142,16 @@ impl HistoryRecorder {
         HistoryRecorder { event_log, hashes: Mutex::default() }
     }
 
-    /// The highest committed index. The history has every entry from index 1 on.
+    /// The highest committed index.
     pub(super) fn committed(&self) -> u64 {
-        self.event_log.lock().history.entries.len() as u64
+        self.event_log.view().log.commit_index
     }
 
     /// The context of a call that begins now.
     pub(super) fn begin(&self) -> Context {
         let now = self.event_log.now();
         let committed = self.committed();
-        let local = self.event_log.lock().members[0].applied;
+        let local = self.event_log.view().members[0].applied;
         let window = Window { local, first: committed, last: committed };
         Context { called_at: now, clocks: vec![now], window, ..Context::default() }
     }
@@ -162,8 +164,6 @@ impl HistoryRecorder {
 
     /// Checks that a loaded or replayed state matches the state before the restart.
     fn reached(&self, index: u64, state_hash: u64) {
-        self.event_log.lock().members[0].applied = index;
-
         let first = *self.hashes.lock().entry(index).or_insert(state_hash);
         if first != state_hash {
             let text = format!("after a restart, entry {index} leads to another state");
@@ -183,13 +183,6 @@ impl Recorder for HistoryRecorder {
                     self.event_log.fail(Guarantee::CommittedIsDurable, text);
                 }
             }
-            Event::Committed { index, term, .. } => {
-                let at = self.event_log.now();
-                let history = &mut self.event_log.lock().history;
-                history.leaders.insert(term, 0);
-                let entry = Entry { term, at, clocks: vec![at], ..Entry::default() };
-                history.entries.entry(index).or_insert(entry);
-            }
             Event::Applied { index, state_hash, .. } => self.reached(index, state_hash),
             Event::Checkpointed { .. } | Event::Rewritten { .. } => {
                 self.event_log.line(format_args!("{event:?}"));
@@ -199,14 +192,12 @@ impl Recorder for HistoryRecorder {
             }
             _ => {}
         }
+        self.event_log.observe(Observation::Reported { member: 0, event });
     }
 
     fn applying(&self, index: u64, data: &[u8]) {
-        let history = &mut self.event_log.lock().history;
-        let entry = history.entries.get_mut(&index).expect("entry should be committed");
-        // The entry may be applied again after a restart.
-        if entry.request.is_none() {
-            entry.request = raftpb::Request::decode(data).ok();
-        }
+        let request = raftpb::Request::decode(data).ok();
+        let data_bytes = data.len();
+        self.event_log.observe(Observation::Applying { member: 0, index, data_bytes, request });
     }
 }

@@ -14,11 +14,7 @@ mod copies;
 mod member;
 
 use member::{HistoryRecorder, Process};
-use sim_check::api;
-use sim_check::causes::Timing;
-use sim_check::causes::conditions::Conditions;
 use sim_check::guarantee::{Guarantee, Verdict, fail};
-use sim_check::history::Limits;
 use sim_check::outcome::Outcome;
 use sim_cluster::event_log::{SharedEventLog, images};
 use sim_cluster::members::cluster::healthy_disk;
@@ -27,22 +23,26 @@ use sim_machine::random::SimRng;
 use sim_machine::slow_steps::SlowSteps;
 use sim_machine::timer::timeout;
 use sim_plan::Plan;
+use sim_scenario::internals::Assertions;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Executes a plan with `fuzzes_store`.
 pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
-    let event_log = SharedEventLog::new(Default::default(), 1, keep_trace);
-    event_log.lock().history.limits = Limits::of(&plan.options);
+    let event_log = SharedEventLog::new(&plan, Default::default(), keep_trace);
 
     if let Err(finding) = run_incarnations(&Arc::new(plan.clone()), &event_log).await {
         event_log.fail(finding.guarantee, finding.reason);
     }
-    check_history(&plan, &event_log);
+    event_log.check_history();
 
     // madsim frees a killed task only when it is next due to run, so let some time pass.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    event_log.outcome(plan)
+    let mut outcome = event_log.outcome(plan);
+    let calls = &event_log.view().history.calls;
+    outcome.totals.operations = calls.len() as u64;
+    outcome.totals.acknowledged = calls.iter().filter_map(|call| call.response()).count() as u64;
+    outcome
 }
 
 /// Runs and crashes the member repeatedly for the plan's duration, and then checks its disk and
@@ -110,20 +110,4 @@ async fn run_incarnation(
         Ok(reason) if !disk.has_crashed() => fail(Guarantee::NoSpuriousExit, format!("{reason:?}")),
         _ => Ok(()),
     }
-}
-
-/// Compares the history with the model.
-fn check_history(plan: &Plan, event_log: &SharedEventLog) {
-    let mut conditions = Conditions::default();
-    conditions.timing = Timing::of(plan);
-
-    let verdict = {
-        let event_log = &mut *event_log.lock();
-        let calls = &event_log.history.calls;
-        event_log.totals.operations = calls.len() as u64;
-        event_log.totals.acknowledged =
-            calls.iter().filter_map(|call| call.response()).count() as u64;
-        api::check::check(&event_log.history, &conditions, &mut event_log.coverage)
-    };
-    event_log.check(verdict);
 }

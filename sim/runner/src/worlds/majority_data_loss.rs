@@ -2,14 +2,17 @@
 //! rolled back or wiped. This exceeds Raft's fault model, so the only requirement is that data
 //! readable on some disk after the faults is still on some disk after the repairs.
 //!
-//! Each value is random, so the check searches the raw bytes of all files for it, and uses no code
-//! of the server. The faults derive from the seed, and are not in the plan.
+//! The faults derive from the seed, and are not in the plan.
 
 use detcd_env::Disk;
+use detcd_env::recorder::{Event, Recorder};
 use detcd_proto::etcdserverpb::PutRequest;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use futures::executor::block_on;
-use sim_check::guarantee::Guarantee;
+use sim_check::history::Call;
+use sim_check::history::calls::{Request, Response};
+use sim_check::observation::Observation;
+use sim_check::observation::samples::File;
 use sim_check::outcome::Outcome;
 use sim_cluster::directories::DATA_DIR;
 use sim_cluster::event_log::SharedEventLog;
@@ -19,41 +22,47 @@ use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskFaults;
 use sim_machine::random::SimRng;
 use sim_machine::timer::{sleep, timeout};
-use sim_plan::Plan;
 use sim_plan::options::Options;
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use sim_plan::{DATA_LOSS_MEMBERS as MEMBERS, Plan};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-const MEMBERS: usize = 3;
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause between two puts. Each gets its own batch in the log, which also records that the
 /// previous one is committed.
 const PUT_PAUSE: Duration = Duration::from_millis(30);
 
-/// Traces the exit of a member. That is no violation here: a member that halts or refuses to start
-/// loses no data.
-struct ExitTracer {
+/// Passes the events of a member to the oracle, and traces its exit. That is no violation here: a
+/// member that halts or does not start loses no data.
+#[derive(Clone)]
+struct MemberObserver {
     member: usize,
     event_log: SharedEventLog,
 }
 
-impl Observer for ExitTracer {
+impl Recorder for MemberObserver {
+    fn record(&self, event: &Event) {
+        self.event_log.observe(Observation::Reported { member: self.member, event });
+    }
+}
+
+impl Observer for MemberObserver {
+    fn recorder(&self, _seed: u64) -> Arc<dyn Recorder> {
+        Arc::new(self.clone())
+    }
+
     fn exited(&self, Exit { code, last_line }: &Exit) {
         self.event_log.line(format_args!("m{} exits with {code}: {last_line}", self.member));
     }
 }
 
-/// The three members of a run, and the puts that they have acknowledged.
+/// The three members of a run.
 struct World {
     options: Arc<Options>,
     event_log: SharedEventLog,
     rng: SimRng,
     machines: Vec<Machine>,
-    /// Maps the middle eight bytes of each acknowledged value to the number of its put. These bytes
-    /// are random, so they appear unchanged even in a compressed data file.
-    puts: BTreeMap<[u8; 8], usize>,
 }
 
 /// Executes a plan with `majority_data_loss`.
@@ -78,7 +87,7 @@ impl World {
 
         let machine = |member| Machine::new(member, plan.seed, DiskFaults::none(), &event_log);
         let machines = (0..MEMBERS).map(machine).collect();
-        World { options: Arc::new(options), event_log, rng, machines, puts: BTreeMap::new() }
+        World { options: Arc::new(options), event_log, rng, machines }
     }
 
     /// Writes data, damages the disks, lets the members repair themselves, and checks what is left.
@@ -110,8 +119,7 @@ impl World {
         }
 
         // This is the data that the repairs must not destroy.
-        let readable: Vec<BTreeSet<usize>> =
-            (0..MEMBERS).map(|member| self.committed_puts(member)).collect();
+        self.event_log.observe(Observation::FilesAfterLoss(&self.files()));
 
         // The two damaged members may form a diverging history before the third one returns. The
         // power cut may then interrupt the repairs.
@@ -126,7 +134,7 @@ impl World {
         // Further checkpoints delete whatever the repairs have left behind.
         self.run_cluster().await;
 
-        self.check(&readable);
+        self.event_log.observe(Observation::FilesAfterRepairs(&self.files()));
     }
 
     /// Starts all members, writes for a while, and cuts their power.
@@ -148,19 +156,22 @@ impl World {
             let words = [self.rng.next(), self.rng.next(), self.rng.next()].map(u64::to_le_bytes);
             let key = format!("{:x}", self.rng.next()).into();
             let put = PutRequest { key, value: words.concat().into(), ..PutRequest::default() };
-            if !matches!(timeout(2 * ELECTION_TIMEOUT, client.put(put)).await, Ok(Ok(_))) {
-                break;
-            }
-            self.puts.insert(words[1], self.puts.len());
+            let sent = timeout(2 * ELECTION_TIMEOUT, client.put(put.clone())).await;
+            let Ok(Ok(response)) = sent else { break };
+
+            let outcome = Some(Ok(Response::Put(response.into_inner())));
+            let call = Call { context: Default::default(), request: Request::Put(put), outcome };
+            self.event_log.observe(Observation::Called(call));
             sleep(PUT_PAUSE).await;
         }
-        self.event_log.line(format_args!("{} puts are acknowledged", self.puts.len()));
+        let count = self.event_log.view().history.calls.len();
+        self.event_log.line(format_args!("{count} puts are acknowledged"));
     }
 
     /// Starts a process of `member` on its existing disk.
     fn start(&self, member: usize) {
         let launch = Launch::new(self.options.clone(), &founder(member, &[0, 1, 2]));
-        let observer = Box::new(ExitTracer { member, event_log: self.event_log.clone() });
+        let observer = Box::new(MemberObserver { member, event_log: self.event_log.clone() });
         self.machines[member].launch(Launch { observer, ..launch });
     }
 
@@ -182,7 +193,7 @@ impl World {
     fn damage_file(&mut self, member: usize) {
         let disk = &self.machines[member].disk;
         let files = files_below(disk, &Path::new(DATA_DIR).join("member"));
-        let (path, bytes) = self.rng.pick(&files);
+        let File { path, bytes } = self.rng.pick(&files);
         // Stay out of the preallocated zeros at the end of the file.
         let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
         let offset = self.rng.below(used as u64 + 1);
@@ -199,64 +210,21 @@ impl World {
         }
     }
 
-    /// The puts that a member stores and knows to be committed. Raft may overwrite the last two
-    /// puts in its WAL: the final batch may be torn, and only that batch records that the previous
-    /// put is committed.
-    fn committed_puts(&self, member: usize) -> BTreeSet<usize> {
-        let mut puts = self.puts_in(member, ".wal");
-        puts.pop_last();
-        puts.pop_last();
-        &puts | &self.puts_in(member, ".run")
-    }
-
-    /// The puts whose values are in the files with this suffix, anywhere in the data directory.
-    fn puts_in(&self, member: usize, suffix: &str) -> BTreeSet<usize> {
-        let mut puts = BTreeSet::new();
-        for (path, bytes) in files_below(&self.machines[member].disk, Path::new(DATA_DIR)) {
-            if path.to_string_lossy().ends_with(suffix) {
-                puts.extend(bytes.windows(8).filter_map(|word| self.puts.get(word)));
-            }
-        }
-        puts
-    }
-
-    /// Checks that every put that survived the faults is still on some disk. `readable[member]` has
-    /// the committed puts that were on that member's disk right after the faults.
-    fn check(&self, readable: &[BTreeSet<usize>]) {
-        let mut left = BTreeSet::new();
-        for member in 0..MEMBERS {
-            left.extend(self.puts_in(member, ".wal"));
-            left.extend(self.puts_in(member, ".run"));
-        }
-
-        for (member, puts) in readable.iter().enumerate() {
-            let log = self.machines[member].outputs[0].text();
-            if log.contains("set the old files aside") {
-                self.event_log.mark_exercised(Guarantee::RepairKeepsData);
-                self.event_log.reach("files set aside after majority data loss");
-            }
-
-            // A follower that installs a snapshot before it has noticed any problem replaces its
-            // files like any lagging follower. The guarantee does not cover that.
-            let before_quarantine = log.split("quarantined").next().unwrap_or_default();
-            let lost: Vec<&usize> = puts.difference(&left).collect();
-            if !lost.is_empty() && !before_quarantine.contains("snapshot installed") {
-                let text = format!("m{member} had the puts {lost:?}, and now no disk has them");
-                self.event_log.fail(Guarantee::RepairKeepsData, text);
-            }
-        }
+    /// The files of each member.
+    fn files(&self) -> Vec<Vec<File>> {
+        self.machines.iter().map(|it| files_below(&it.disk, Path::new(DATA_DIR))).collect()
     }
 }
 
 /// The paths and contents of all files below `dir`, except the file that reserves disk space.
-fn files_below(disk: &SimDisk, dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+fn files_below(disk: &SimDisk, dir: &Path) -> Vec<File> {
     let mut files = Vec::new();
     for name in
         block_on(disk.list(dir)).unwrap_or_default().iter().filter(|name| *name != "reserve")
     {
         let path = dir.join(name);
         match disk.durable_bytes(&path) {
-            Some(bytes) => files.push((path, bytes)),
+            Some(bytes) => files.push(File { path, bytes }),
             None => files.extend(files_below(disk, &path)),
         }
     }

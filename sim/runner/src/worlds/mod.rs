@@ -1,5 +1,5 @@
 //! Clusters that the usual checkers cannot follow, because they may lose data or are founded
-//! without a list of members. Each starts its members with the launcher, and has its own checks.
+//! without a list of members. Each starts its members with the launcher, and has its own checkers.
 
 pub(crate) mod majority_data_loss;
 pub(crate) mod partial_restore;
@@ -18,7 +18,7 @@ async fn simulate<F: Future<Output = ()> + Send + 'static>(
     keep_trace: bool,
     operate: impl FnOnce(SharedEventLog) -> F,
 ) -> Outcome {
-    let event_log = SharedEventLog::new(Default::default(), 0, keep_trace);
+    let event_log = SharedEventLog::new(plan, Default::default(), keep_trace);
     sockets::begin(plan.seed, &plan.options);
 
     let runtime = Handle::current();

@@ -8,7 +8,7 @@
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::mvccpb::KeyValue;
-use sim_check::guarantee::{Guarantee, Violation};
+use sim_check::guarantee::{Finding, Guarantee, Verdict, fail};
 use sim_cluster::caller::Caller;
 use sim_cluster::clients::backups;
 use sim_cluster::launcher::{Launch, Machine, founder};
@@ -31,11 +31,7 @@ const ATTEMPTS_MAX: usize = 30;
 type Machines = [Machine; 3];
 
 /// Restores a backup of `source` on `restored` of three members.
-pub(crate) async fn run(
-    mut operator: Caller,
-    source: usize,
-    restored: usize,
-) -> Result<(), Violation> {
+pub(crate) async fn run(mut operator: Caller, source: usize, restored: usize) -> Verdict {
     let cluster = operator.cluster.clone();
     operator.timeout = 10 * ELECTION_TIMEOUT;
 
@@ -64,13 +60,12 @@ pub(crate) async fn run(
         }
     }
 
-    let Err(RestoreViolation { guarantee, reason }) = compare(&machines, restored, &saved).await
-    else {
+    let Err(Finding { guarantee, reason }) = compare(&machines, restored, &saved).await else {
         cluster.event_log().reach("backup restored on some members");
         return Ok(());
     };
     let text = format!("a backup was restored on {restored} of 3 members, and {reason}");
-    Err(Violation::new(guarantee, Some(cluster.event_log().now()), text))
+    fail(guarantee, text)
 }
 
 /// Starts the members at random times, and gives them time to elect a leader and to compare their
@@ -99,13 +94,6 @@ fn numbers(machines: &Machines) -> [usize; 3] {
     machines.each_ref().map(|machine| machine.number)
 }
 
-/// A guarantee that the new cluster has broken.
-struct RestoreViolation {
-    guarantee: Guarantee,
-    /// Completes the sentence "a backup was restored, and ...".
-    reason: String,
-}
-
 /// The response to a read of all keys.
 struct Keyspace {
     /// The member's current revision, even if an older one was read.
@@ -115,11 +103,7 @@ struct Keyspace {
 
 /// Checks that the restored members serve the backup's data or nothing. Then wipes the other
 /// members and lets them join, after which all members must serve that data.
-async fn compare(
-    machines: &Machines,
-    restored: usize,
-    saved: &Keyspace,
-) -> Result<(), RestoreViolation> {
+async fn compare(machines: &Machines, restored: usize, saved: &Keyspace) -> Verdict {
     for machine in &machines[..restored] {
         serves(machine.number, saved).await?;
     }
@@ -149,19 +133,19 @@ async fn compare(
     }
 
     let reason = format!("m{missing:?} serve nothing after the others have joined");
-    Err(RestoreViolation { guarantee: Guarantee::Liveness, reason })
+    fail(Guarantee::Liveness, reason)
 }
 
 /// Whether a member serves the keys of the backup. An unavailable member gives `Ok(false)`, and one
 /// that serves other data gives an error.
-async fn serves(member: usize, saved: &Keyspace) -> Result<bool, RestoreViolation> {
+async fn serves(member: usize, saved: &Keyspace) -> Result<bool, Finding> {
     let Some(newest) = read(member, 0).await else { return Ok(false) };
     let served = read(member, saved.revision).await;
 
     let has_other_keys = served.as_ref().is_some_and(|served| served.keys != saved.keys);
     if newest.revision < saved.revision || has_other_keys {
         let reason = format!("m{member} serves different data at revision {}", newest.revision);
-        return Err(RestoreViolation { guarantee: Guarantee::BackupIsExact, reason });
+        return Err(Finding { guarantee: Guarantee::BackupIsExact, reason });
     }
     Ok(served.is_some())
 }

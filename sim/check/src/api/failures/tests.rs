@@ -41,7 +41,8 @@ fn is_tolerated(ledger: &mut Ledger, context: Context, error: &str) -> bool {
     let outcome = Some(Err((tonic::Code::Unknown, error.to_string())));
     let calls = vec![Call { context, request: requests::get("a"), outcome }];
     let history = History { calls, limits: Limits::of(&options), ..History::default() };
-    super::check(&options, &history, &ledger.conditions, &mut Coverage::default()).is_ok()
+    super::check(&options, &history, &ledger.conditions, &|_, _| true, &mut Coverage::default())
+        .is_ok()
 }
 
 #[test]
@@ -77,8 +78,13 @@ fn only_the_leader_must_accept_a_leadership_transfer() {
             limits: Limits::of(&options),
             ..History::default()
         };
-        let checked =
-            super::check(&options, &history, &ledger.conditions, &mut Coverage::default());
+        let checked = super::check(
+            &options,
+            &history,
+            &ledger.conditions,
+            &|_, _| true,
+            &mut Coverage::default(),
+        );
         assert_eq!(checked.is_ok(), is_correct, "m{member}, had_leader: {had_leader}");
     }
 }
@@ -216,7 +222,8 @@ fn may_wait_behind(lost_writes: usize, request: Request) -> bool {
 
     let options = Options { pending_max: 16, ..Options::production(3) };
     let history = History { calls, limits: Limits::of(&options), ..History::default() };
-    super::check(&options, &history, &ledger.conditions, &mut Coverage::default()).is_ok()
+    super::check(&options, &history, &ledger.conditions, &|_, _| true, &mut Coverage::default())
+        .is_ok()
 }
 
 #[test]

@@ -6,6 +6,7 @@ use super::source::{Side, Source};
 use crate::caller::recorded_rpc::Unanswered;
 use detcd_env::locks::Mutex;
 use detcd_net::http2::PREFACE;
+use sim_check::scope::Phase;
 use std::sync::Arc;
 
 /// Records the RPCs of one connection from its bytes. Dropping it ends those that are still open.
@@ -61,7 +62,7 @@ impl Drop for TappedConnection {
 impl Decoder {
     fn observe(&mut self, side: Side, bytes: &[u8]) {
         // Nothing would read a longer history.
-        if self.source.caller.event_log().lock().is_checked {
+        if self.source.caller.event_log().view().phase == Phase::AfterHistory {
             self.stop(Unanswered::NotRecorded);
         }
         if matches!(self.protocol, Protocol::Ignored) {

@@ -7,6 +7,7 @@ use detcd_client::{Client, Error, KeyQueue, Result, Session};
 use detcd_proto::etcdserverpb::{PutRequest, RangeResponse};
 use sim_check::history::calls::Request;
 use sim_check::history::{HoldEnd, LockHold};
+use sim_check::observation::Observation;
 use sim_machine::timer;
 use sim_plan::fault::trigger::TriggerEvent;
 use std::convert::Infallible;
@@ -60,7 +61,7 @@ async fn take_turn(real: &mut RealClient) -> Result<()> {
             time: acquired_at..event_log.now(),
             end,
         };
-        event_log.lock().history.lock_holds.push(hold);
+        event_log.observe(Observation::LockHold(hold));
     }
 
     // Without a release, or if the release times out, the lock is freed when the lease expires.

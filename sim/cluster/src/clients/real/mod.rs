@@ -10,7 +10,7 @@ use crate::caller::Caller;
 use crate::caller::real_client::RealTransport;
 use detcd_client::{Client, Config, Error};
 use sim_check::generator::{PASSWORDS, ROOT};
-use sim_check::guarantee::Guarantee;
+use sim_check::observation::{Goal, Observation};
 use sim_machine::time::Nanos;
 use sim_machine::timer;
 use std::time::Duration;
@@ -56,7 +56,7 @@ impl RealClient {
     }
 }
 
-/// Runs a workload, and fails the run if it does not finish. `goal` completes the sentence "the
+/// Runs a workload, and tells the oracle if it hangs. `goal` completes the sentence "the
 /// production client did not ...".
 async fn require_completion<F>(caller: Caller, goal: &str, work: impl FnOnce(Caller) -> F)
 where
@@ -64,26 +64,27 @@ where
 {
     let event_log = caller.event_log().clone();
     let client = caller.client;
+    let since = event_log.now();
     let limit = caller.time_left() + FINISH_TIME_MAX;
 
     if timer::timeout(limit, work(caller)).await.is_err() {
-        let text = format!("the production client c{client} did not {goal} after the faults ended");
-        event_log.fail(Guarantee::Liveness, text);
+        event_log
+            .observe(Observation::TimedOut { goal: Goal::Client { client, work: goal }, since });
     }
 }
 
-/// Fails the run unless the client's retry policy leaves `error` to the application.
+/// Tells the oracle unless the client's retry policy leaves `error` to the application.
 fn check_final_error(caller: &Caller, error: &Error) {
     use detcd_proto::Error::{NoSpace, TooManyRequests};
 
     if !error.is(NoSpace) && !error.is(TooManyRequests) {
-        let text = format!("the production client c{} did not retry: {error}", caller.client);
-        caller.event_log().fail(Guarantee::Liveness, text);
+        let error = &error.to_string();
+        caller.event_log().observe(Observation::NotRetried { client: caller.client, error });
     }
 }
 
 /// Whether the simulator has corrupted the state of any member since this time, so that the
 /// client's responses cannot be compared with the model.
 fn is_tainted(caller: &Caller, since: Nanos) -> bool {
-    caller.event_log().lock().corruption.iter().any(|corruption| corruption.taints(since))
+    caller.event_log().view().corruption.iter().any(|corruption| corruption.taints(since))
 }

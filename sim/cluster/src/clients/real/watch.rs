@@ -7,6 +7,7 @@ use detcd_env::locks::Mutex;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use sim_check::history::{Context, Stream, Window};
+use sim_check::observation::Observation;
 use sim_machine::time::Nanos;
 use sim_machine::timer;
 use std::time::Duration;
@@ -35,7 +36,7 @@ fn generate_request(caller: &mut Caller) -> WatchCreateRequest {
         _ => ("\0".into(), "\0".into()),
     };
 
-    let newest = caller.event_log().lock().acknowledged_revision;
+    let newest = caller.event_log().view().acknowledged_revision;
     let recent = (newest + 1 - caller.rng.below(20) as i64).max(1);
     WatchCreateRequest {
         key,
@@ -63,7 +64,7 @@ async fn watch_once(real: &mut RealClient) {
     let mut reader = caller.twin();
     let catch_up = async {
         caller.pause(200..=2_500).await;
-        let target = event_log.lock().acknowledged_revision;
+        let target = event_log.view().acknowledged_revision;
         while delivered_up_to(&request, creations().first(), &responses.lock()) < target {
             progress_requests.notify_one();
             timer::sleep(PROGRESS_INTERVAL).await;
@@ -91,11 +92,11 @@ async fn watch_once(real: &mut RealClient) {
     responses.insert(0, (called_at, first.clone()));
 
     // Any member may have served the watch, however far it lagged behind.
-    let window = Window { last: event_log.lock().raft.highest_committed(), ..Window::default() };
+    let window = Window { last: event_log.view().log.commit_index, ..Window::default() };
     let context = Context { client: caller.client, called_at, window, ..Context::default() };
     let requests = vec![(called_at, RequestUnion::CreateRequest(request))];
     let stream = Stream { context, requests, responses, ..Stream::default() };
-    event_log.lock().history.resuming_watches.push(stream);
+    event_log.observe(Observation::ResumingWatch(stream));
 }
 
 /// Collects responses until a compaction cancels the watch.

@@ -13,15 +13,13 @@ use sim_cluster::network::host_names::{pod_name, pod_url};
 use sim_machine::disk::{SimDisk, Stall, Stalled};
 use sim_machine::time::{Nanos, SECOND};
 use sim_machine::timer::sleep;
-use sim_plan::Plan;
 use sim_plan::options::Options;
+use sim_plan::{PODS_MAX, Plan};
 use sim_settings::Start;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum number of replicas in a run.
-pub(super) const PODS_MAX: usize = 5;
 /// The time for a request to the API server, and again for its response.
 const API_LATENCY: Duration = Duration::from_millis(5);
 /// Delay before an exited process is restarted.

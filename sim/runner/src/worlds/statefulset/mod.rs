@@ -9,7 +9,7 @@ mod kubernetes;
 mod observer;
 mod writers;
 
-use kubernetes::{PODS_MAX, StatefulSet};
+use kubernetes::StatefulSet;
 use observer::Observer;
 use sim_check::guarantee::Guarantee;
 use sim_check::outcome::Outcome;
@@ -18,7 +18,8 @@ use sim_cluster::owned::AbortOnDrop;
 use sim_machine::random::SimRng;
 use sim_machine::time::{MILLISECOND, Nanos, SECOND};
 use sim_machine::timer::sleep;
-use sim_plan::Plan;
+use sim_plan::{PODS_MAX, Plan};
+use sim_scenario::internals::Assertions;
 use std::time::Duration;
 use writers::Writers;
 
@@ -91,7 +92,6 @@ impl Operator {
         if self.rng.chance(300) {
             self.lose_all_volumes_but_one().await;
         }
-        self.event_log.mark_exercised(Guarantee::OneCluster);
         self.set.kill_all();
     }
 

@@ -1,10 +1,9 @@
-//! Checks that the pods form one cluster with one history, and that none reuses the ID of a member
-//! whose votes and entries were lost.
+//! Follows the IDs and the membership of the pods, and passes their events to the oracle.
 
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::recorder::{Event, Recorder, RoleName};
 use detcd_server::{Handle, Server};
-use sim_check::guarantee::Guarantee;
+use sim_check::observation::Observation;
 use sim_cluster::event_log::SharedEventLog;
 use sim_cluster::launcher::{self, Exit};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +11,6 @@ use std::sync::Arc;
 
 #[derive(Default)]
 struct Reports {
-    cluster_id: Option<u64>,
     /// The member ID on the volume of each pod that has one.
     ids: BTreeMap<usize, u64>,
     /// The IDs that were on lost volumes.
@@ -21,10 +19,6 @@ struct Reports {
     members: BTreeMap<u64, bool>,
     /// The log index of that configuration.
     members_index: u64,
-    /// The pod that has led each term.
-    leaders: BTreeMap<u64, usize>,
-    /// The term and the state hash of each applied entry.
-    states: BTreeMap<u64, (u64, u64)>,
 }
 
 /// Collects the reports of all pods. Clones refer to the same reports.
@@ -48,24 +42,14 @@ impl Observer {
         Box::new(PodObserver { observer: self.clone(), pod })
     }
 
-    /// Checks the IDs with which the server of a pod has started.
+    /// Records the IDs with which the server of a pod has started.
     fn started(&self, pod: usize, server: &Handle) {
         let cluster_id = server.settings.cluster_id;
         let id = server.settings.member_id;
         self.event_log.line(format_args!("m{pod} is member {id:x} of cluster {cluster_id:x}"));
+        self.event_log.observe(Observation::Identified { member: pod, cluster_id, member_id: id });
 
-        let mut reports = self.reports();
-        let first_id = *reports.cluster_id.get_or_insert(cluster_id);
-        if cluster_id != first_id {
-            let text = format!("m{pod} runs cluster {cluster_id:x} alongside {first_id:x}");
-            self.event_log.fail(Guarantee::OneCluster, text);
-        }
-        if reports.lost_ids.contains(&id) {
-            let text = format!("m{pod} lost its volume but reused member ID {id:x}");
-            self.event_log.fail(Guarantee::MembershipSafety, text);
-        }
-
-        if reports.ids.insert(pod, id).is_some_and(|former| former != id) {
+        if self.reports().ids.insert(pod, id).is_some_and(|former| former != id) {
             self.event_log.reach("removed pod rejoined");
         }
     }
@@ -75,6 +59,7 @@ impl Observer {
         let mut reports = self.reports();
         if let Some(id) = reports.ids.remove(&pod) {
             reports.lost_ids.insert(id);
+            self.event_log.observe(Observation::VolumeLost { member_id: id });
         }
     }
 
@@ -121,13 +106,16 @@ impl launcher::Observer for PodObserver {
         let event_log = &self.observer.event_log;
         event_log.line(format_args!("m{pod} exits with {code}"));
         if *code != 0 {
-            event_log.fail(Guarantee::NoSpuriousExit, format!("m{pod} fails: {last_line}"));
+            event_log.observe(Observation::Supervised {
+                member: pod,
+                reason: last_line,
+                is_explained: false,
+            });
         }
     }
 }
 
 impl Recorder for PodObserver {
-    /// Tracks the membership, and checks that each term has one leader and each index one state.
     fn record(&self, event: &Event) {
         let pod = self.pod;
         let event_log = &self.observer.event_log;
@@ -137,21 +125,9 @@ impl Recorder for PodObserver {
             }
             Event::RoleChanged { role: RoleName::Leader, term, .. } => {
                 event_log.line(format_args!("m{pod} leads term {term}"));
-                let first = *self.observer.reports().leaders.entry(term).or_insert(pod);
-                if first != pod {
-                    let text = format!("m{first} and m{pod} both lead term {term}");
-                    event_log.fail(Guarantee::ElectionSafety, text);
-                }
-            }
-            Event::Applied { index, term, state_hash, .. } => {
-                let state = (term, state_hash);
-                let first = *self.observer.reports().states.entry(index).or_insert(state);
-                if first != state {
-                    let text = format!("after {index} m{pod} has {state:x?}, others {first:x?}");
-                    event_log.fail(Guarantee::StateMachineSafety, text);
-                }
             }
             _ => {}
         }
+        event_log.observe(Observation::Reported { member: pod, event });
     }
 }

@@ -1,6 +1,5 @@
 //! Clients that put new keys through any pod and verify that all acknowledged keys persist.
 
-use super::kubernetes::PODS_MAX;
 use bytes::Bytes;
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_proto::etcdserverpb::kv_client::KvClient;
@@ -11,6 +10,8 @@ use sim_cluster::network::addresses::channel;
 use sim_machine::random::SimRng;
 use sim_machine::time::{Nanos, SECOND};
 use sim_machine::timer::{sleep, timeout};
+use sim_plan::PODS_MAX;
+use sim_scenario::internals::Assertions;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

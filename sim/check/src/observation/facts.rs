@@ -1,6 +1,6 @@
 //! The inputs of the Raft checker: what members report, and what is on their disks.
 
-use crate::guarantee::Guarantee;
+use crate::member_set::MemberSet;
 
 /// Something that a member reported, or that the simulator did to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,9 +61,7 @@ pub enum Fact {
     /// The membership after entry `index`.
     Members {
         index: u64,
-        voters: MemberSet,
-        learners: MemberSet,
-        removed: MemberSet,
+        configuration: Configuration,
     },
     /// A leader appended a membership change to its log.
     ChangeProposed {
@@ -88,36 +86,6 @@ pub enum Fact {
     Corrupted,
     /// The simulator has checked that the corrupt value is gone.
     Intact,
-}
-
-impl Fact {
-    /// The guarantee that this fact exercises, for the coverage summary of a sweep.
-    pub fn guarantee(&self) -> Option<Guarantee> {
-        match self {
-            Fact::Leads { .. } => Some(Guarantee::ElectionSafety),
-            Fact::HardState { .. } => Some(Guarantee::MonotonicState),
-            Fact::Committed { .. } => Some(Guarantee::LogMatching),
-            Fact::Applied { .. } => Some(Guarantee::StateMachineSafety),
-            // Term 1 has only the bootstrap entries, so recovering it tests nothing.
-            Fact::Recovered { term: 2.., .. } => Some(Guarantee::CommittedIsDurable),
-            Fact::ChangeProposed { .. } => Some(Guarantee::MembershipSafety),
-            _ => None,
-        }
-    }
-}
-
-/// A set of members: bit n stands for member n.
-pub type MemberSet = u64;
-
-/// Whether a member is in a set.
-pub fn has(set: MemberSet, member: usize) -> bool {
-    set >> member & 1 == 1
-}
-
-/// The members of a set, in order.
-pub fn each(set: MemberSet) -> impl Iterator<Item = usize> {
-    let end = MemberSet::BITS - set.leading_zeros();
-    (0..end as usize).filter(move |member| has(set, *member))
 }
 
 /// The members after some entry.

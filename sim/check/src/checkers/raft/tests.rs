@@ -1,29 +1,28 @@
 //! Tests the Raft checker with consistent and contradictory facts.
 
 use super::*;
+use crate::checkers::fixture::Fixture;
 use Guarantee::*;
+use sim_plan::Plan;
 
 /// A fact, and the member that reports it.
 type Report = (usize, Fact);
 
 /// Asserts that the checker accepts all reports, in order.
 #[track_caller]
-fn assert_accepted(reports: &[Report]) -> Raft {
-    let mut raft = Raft::default();
-    for (at, (member, fact)) in reports.iter().enumerate() {
-        raft.observe(at as u64, *member, *fact).expect("report should be accepted");
+fn assert_accepted(reports: &[Report]) -> Fixture {
+    let mut cluster = Fixture::stopped(Plan::default());
+    for &(member, fact) in reports {
+        cluster.accepts(Observation::Fact { member, fact });
     }
-    raft
+    cluster
 }
 
 /// Asserts that the last report violates `guarantee`, and that all earlier ones are accepted.
 #[track_caller]
 fn assert_last_violates(guarantee: Guarantee, reports: &[Report]) {
-    let ((member, fact), earlier) = reports.split_last().unwrap();
-    let mut raft = assert_accepted(earlier);
-
-    let violation = raft.observe(99, *member, *fact).expect_err("last report should be rejected");
-    assert_eq!(violation.guarantee, guarantee, "{violation}");
+    let (&(member, fact), earlier) = reports.split_last().unwrap();
+    assert_accepted(earlier).rejects(guarantee, Observation::Fact { member, fact });
 }
 
 /// `member` has durably voted for the member ID `vote`, or has not voted if that is 0.
@@ -53,7 +52,7 @@ fn loaded(member: usize, index: u64, state_hash: u64) -> Report {
 
 /// Member 0 reports the configuration after entry `index`.
 fn members(index: u64, voters: MemberSet, learners: MemberSet, removed: MemberSet) -> Report {
-    (0, Fact::Members { index, voters, learners, removed })
+    (0, Fact::Members { index, configuration: Configuration { voters, learners, removed } })
 }
 
 /// The leader, member 0, proposes a membership change while its commit index is 5.
@@ -265,24 +264,24 @@ fn commit_before_quorum_persistence_is_detected() {
 
 #[test]
 fn a_commit_without_a_quorum_of_durable_images_is_detected() {
-    let raft = assert_accepted(&[committed(1, 5, 2)]);
+    let mut cluster = assert_accepted(&[committed(1, 5, 2)]);
     let present = DurableEntry::Holds { term: 2 };
     let other_term = DurableEntry::Holds { term: 3 };
     let missing = DurableEntry::EndsAt(4);
 
-    assert!(raft.check_durable(0, &[present, missing, present]).is_ok());
-    assert!(raft.check_durable(0, &[present, other_term, missing]).is_err());
+    cluster.accepts(Observation::Disks(&[present, missing, present]));
+    cluster.rejects(CommittedIsDurable, Observation::Disks(&[present, other_term, missing]));
     // A disk that the simulator destroyed may have held the entry.
-    assert!(raft.check_durable(0, &[present, DurableEntry::Destroyed, missing]).is_ok());
+    cluster.accepts(Observation::Disks(&[present, DurableEntry::Destroyed, missing]));
 }
 
 #[test]
 fn a_recorded_loss_counts_only_for_the_entries_that_it_covers() {
-    let raft = assert_accepted(&[committed(1, 5, 2)]);
-    let accepts = |last_term, last_index| {
+    let mut cluster = assert_accepted(&[committed(1, 5, 2)]);
+    let mut accepts = |last_term, last_index| {
         let loss = DurableEntry::RecordedLoss { last_term, last_index };
         let images = [DurableEntry::Holds { term: 2 }, loss, DurableEntry::EndsAt(4)];
-        raft.check_durable(0, &images).is_ok()
+        cluster.oracle.observe(Observation::Disks(&images)).is_empty()
     };
 
     assert!(accepts(2, 5));
@@ -293,13 +292,13 @@ fn a_recorded_loss_counts_only_for_the_entries_that_it_covers() {
 
 #[test]
 fn bootstrap_entry_must_be_durable_on_the_member_that_reported_it() {
-    let raft = assert_accepted(&[committed(1, 3, BOOTSTRAP_TERM)]);
+    let mut cluster = assert_accepted(&[committed(1, 3, BOOTSTRAP_TERM)]);
     let present = DurableEntry::Holds { term: BOOTSTRAP_TERM };
     let empty = DurableEntry::EndsAt(0);
 
     // The other members may not have started yet.
-    assert!(raft.check_durable(0, &[empty, present, empty]).is_ok());
-    assert!(raft.check_durable(0, &[present, empty, present]).is_err());
+    cluster.accepts(Observation::Disks(&[empty, present, empty]));
+    cluster.rejects(CommittedIsDurable, Observation::Disks(&[present, empty, present]));
 }
 
 #[test]
@@ -318,7 +317,7 @@ fn members_change_one_at_a_time_and_removals_are_permanent() {
 
 #[test]
 fn members_must_agree_on_each_configuration() {
-    let disagreement = (1, Fact::Members { index: 3, voters: 0b111, learners: 0, removed: 0 });
+    let disagreement = (1, members(3, 0b111, 0, 0).1);
 
     assert_last_violates(MembershipSafety, &[members(3, 0b11, 0, 0b100), disagreement]);
 }
@@ -382,7 +381,7 @@ fn forced_new_cluster_resumes_from_the_applied_index() {
         forced,
         persisted(2, 9),
         committed(0, 6, 1),
-        (2, Fact::Members { index: 5, voters: 0b100, learners: 0, removed: 0b11 }),
+        (2, members(5, 0b100, 0, 0b11).1),
         committed(2, 5, 2),
         applied(2, 5, 1),
         voted(2, 9),

@@ -5,16 +5,12 @@
 //! ElectionSafety and StateMachineSafety are named after the paper (figure 3). LogMatching means
 //! here that only one entry is ever committed at an index.
 
-mod facts;
-
-pub use facts::{Configuration, DurableEntry, Fact, MemberSet, each, has};
-
-use crate::guarantee::{Guarantee, Verdict, Violation, fail};
-use sim_machine::time::Nanos;
+use crate::checker::{Checked, Checker, Run};
+use crate::guarantee::{Guarantee, Verdict, fail};
+use crate::member_set::{MemberSet, each};
+use crate::observation::{Configuration, DurableEntry, Fact, Observation};
+use crate::view::{AppliedEntry, BOOTSTRAP_TERM, ReportedLog, View};
 use std::collections::BTreeMap;
-
-/// The term of the entries that add the initial members of a cluster. No leader has this term.
-const BOOTSTRAP_TERM: u64 = 1;
 
 /// The facts that one member has reported.
 ///
@@ -35,21 +31,17 @@ struct MemberFacts {
     /// The last entry that it reported as committed.
     committed: u64,
     applied: u64,
-    /// Index, revision and state hash after the last entry that it applied or loaded.
-    state: Option<(u64, i64, u64)>,
     /// Its term and last index before the simulator damaged its disk. The votes and
     /// acknowledgements that it sent before may still count for a quorum.
     lost_term: u64,
     lost_index: u64,
     /// The simulator corrupted its checkpoints.
     checkpoints_corrupted: bool,
-    /// The simulator corrupted its state.
-    corrupted: bool,
 }
 
 /// The state of all members, as they reported it.
 #[derive(Clone, Debug, Default)]
-pub struct Raft {
+pub(super) struct Raft {
     facts: BTreeMap<usize, MemberFacts>,
     /// The leader of each term.
     leaders: BTreeMap<u64, usize>,
@@ -57,34 +49,16 @@ pub struct Raft {
     votes: BTreeMap<(u64, usize), u64>,
     /// The first report of each committed entry, by log index.
     committed: BTreeMap<u64, CommittedEntry>,
-    /// The first report of the state after each entry, by log index.
-    applied: BTreeMap<u64, AppliedEntry>,
-    /// The configurations, by the index of the entry that made them.
-    configurations: BTreeMap<u64, Configuration>,
     /// The last membership change that each member has proposed.
     last_changes: BTreeMap<usize, ProposedChange>,
     /// The proposed membership changes, by the leader's commit index at that time.
     changes_by_commit: BTreeMap<u64, ProposedChange>,
-    highest_committed: u64,
-    /// The member that was started with `--force-new-cluster`. Reports of others are ignored.
-    sole_survivor: Option<usize>,
-    /// The index at which the log of a cluster that was restored from a snapshot begins.
-    restored_at: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct CommittedEntry {
     term: u64,
     checksum: u32,
-    reporter: usize,
-}
-
-/// The state of the member `reporter` after it applied an entry of `term`.
-#[derive(Clone, Copy, Debug)]
-struct AppliedEntry {
-    term: u64,
-    revision: i64,
-    state_hash: u64,
     reporter: usize,
 }
 
@@ -96,19 +70,12 @@ struct ProposedChange {
     index: u64,
 }
 
-impl AppliedEntry {
-    fn has_state(&self, revision: i64, state_hash: u64) -> bool {
-        self.revision == revision && self.state_hash == state_hash
-    }
-}
-
 impl MemberFacts {
     /// Forgets what the member has reported as durable, after the simulator damaged its disk.
     fn forget_durable_state(&mut self) {
         *self = MemberFacts {
             lost_term: self.term.max(self.lost_term),
             lost_index: self.persisted.max(self.lost_index),
-            corrupted: self.corrupted,
             ..MemberFacts::default()
         };
     }
@@ -125,53 +92,65 @@ impl MemberFacts {
     }
 }
 
+impl Checker for Raft {
+    fn observe(&mut self, observation: &Observation<'_>, run: &mut Run<'_>) -> Checked {
+        let log = &run.view.log;
+        let verdict = match *observation {
+            Observation::Fact { member, fact } => {
+                if let Some(guarantee) = exercised_by(fact) {
+                    run.coverage.mark_exercised(guarantee);
+                }
+                if log.excludes(member) { Ok(()) } else { self.record(run.view, member, fact) }
+            }
+            Observation::Disks(images) => self.check_durable(log, images),
+            Observation::Restored { .. } => {
+                *self = Raft::default();
+                Ok(())
+            }
+            Observation::HistoryFull => {
+                self.committed.extract_if(..log.first_kept(), |_, _| true).for_each(drop);
+                Ok(())
+            }
+            _ => Ok(()),
+        };
+        verdict.or_else(|finding| run.fail(finding.guarantee, finding.reason))
+    }
+}
+
+/// The guarantee that a fact exercises, for the coverage summary of a sweep.
+fn exercised_by(fact: Fact) -> Option<Guarantee> {
+    match fact {
+        Fact::Leads { .. } => Some(Guarantee::ElectionSafety),
+        Fact::HardState { .. } => Some(Guarantee::MonotonicState),
+        Fact::Committed { .. } => Some(Guarantee::LogMatching),
+        Fact::Applied { .. } => Some(Guarantee::StateMachineSafety),
+        // Term 1 has only the bootstrap entries, so recovering it tests nothing.
+        Fact::Recovered { term: 2.., .. } => Some(Guarantee::CommittedIsDurable),
+        Fact::ChangeProposed { .. } => Some(Guarantee::MembershipSafety),
+        _ => None,
+    }
+}
+
 impl Raft {
-    /// The checker for a cluster of `voters` that was restored from a snapshot at `index`.
-    pub fn restored(index: u64, voters: MemberSet) -> Raft {
-        let configuration = Configuration { voters, ..Configuration::default() };
-        Raft {
-            configurations: [(index, configuration)].into(),
-            highest_committed: index,
-            restored_at: Some(index),
-            ..Raft::default()
-        }
-    }
-
-    /// Records a fact about `member` at time `at`.
-    ///
-    /// # Errors
-    /// Returns a violation if the fact contradicts earlier ones.
-    pub fn observe(&mut self, at: Nanos, member: usize, fact: Fact) -> Result<(), Violation> {
-        if self.sole_survivor.is_some_and(|survivor| survivor != member) {
-            return Ok(());
-        }
-        self.record(member, fact)
-            .map_err(|finding| Violation::new(finding.guarantee, Some(at), finding.reason))
-    }
-
     /// Passes a fact to the method that checks and stores facts of its kind.
-    fn record(&mut self, member: usize, fact: Fact) -> Verdict {
+    fn record(&mut self, view: &View, member: usize, fact: Fact) -> Verdict {
+        let log = &view.log;
         match fact {
             Fact::Forced { index } => self.handle_forced_new_cluster(member, index),
             Fact::Started => self.facts(member).applied = 0,
             Fact::Damaged => self.facts(member).forget_durable_state(),
             Fact::CheckpointsCorrupted => self.facts(member).checkpoints_corrupted = true,
-            Fact::Corrupted => self.facts(member).corrupted = true,
-            Fact::Intact => self.facts(member).corrupted = false,
+            Fact::Corrupted | Fact::Intact => {}
             Fact::Persisted { last_index } => self.facts(member).set_log_end(last_index),
 
-            Fact::Members { index, voters, learners, removed } => {
-                self.check_configuration(
-                    member,
-                    index,
-                    Configuration { voters, learners, removed },
-                )?;
+            Fact::Members { index, configuration } => {
+                self.check_configuration(log, member, index, configuration)?;
             }
             Fact::ChangeProposed { index, term, commit, applied } => {
                 let change = ProposedChange { leader: member, term, index };
                 self.check_proposed_change(change, commit, applied)?;
             }
-            Fact::Leads { term, id } => self.check_leader(member, term, id)?,
+            Fact::Leads { term, id } => self.check_leader(log, member, term, id)?,
             Fact::HardState { term, vote, commit } => {
                 self.check_hard_state(member, term, vote, commit)?;
             }
@@ -179,22 +158,21 @@ impl Raft {
                 self.check_recovered_state(member, term, vote, last_index, commit)?;
             }
             Fact::Loaded { index, revision, state_hash } => {
-                self.check_loaded_state(member, index, revision, state_hash)?;
+                self.facts(member).applied = index;
+                check_loaded_state(view, member, index, revision, state_hash)?;
             }
             Fact::Checkpointed { index, revision, state_hash } => {
-                self.check_checkpoint(member, index, revision, state_hash)?;
+                check_checkpoint(view, member, index, revision, state_hash)?;
             }
             Fact::Installed { index, term } => {
                 self.check_installed_snapshot(member, index, term)?
             }
             Fact::Committed { index, term, checksum } => {
-                self.check_commit(index, CommittedEntry { term, checksum, reporter: member })?;
+                self.check_commit(log, index, CommittedEntry { term, checksum, reporter: member })?;
             }
             Fact::Applied { index, term, revision, state_hash } => {
-                self.check_apply(
-                    index,
-                    AppliedEntry { term, revision, state_hash, reporter: member },
-                )?;
+                let entry = AppliedEntry { term, revision, state_hash, reporter: member };
+                self.check_apply(view, index, entry)?;
             }
         }
         Ok(())
@@ -202,14 +180,9 @@ impl Raft {
 
     /// Handles `--force-new-cluster` on `member`: forgets all entries after `last_applied`.
     fn handle_forced_new_cluster(&mut self, member: usize, last_applied: u64) {
-        self.sole_survivor = Some(member);
-
         self.committed.retain(|index, _| *index <= last_applied);
-        self.applied.retain(|index, _| *index <= last_applied);
-        self.configurations.retain(|index, _| *index <= last_applied);
         self.changes_by_commit.clear();
         self.last_changes.clear();
-        self.highest_committed = self.committed.keys().next_back().copied().unwrap_or(0);
 
         // The new cluster may reuse the terms that the member has never heard of.
         let last_term = self.facts.get(&member).map_or(0, |facts| facts.term);
@@ -217,48 +190,10 @@ impl Raft {
         self.votes.retain(|(term, _), _| *term <= last_term);
     }
 
-    /// The highest index that any member reported as committed.
-    pub fn highest_committed(&self) -> u64 {
-        self.highest_committed
-    }
-
-    /// The last index that the current process of `member` has applied, with revision and state
-    /// hash.
-    pub fn last_applied(&self, member: usize) -> Option<(u64, i64, u64)> {
-        self.facts.get(&member)?.state
-    }
-
-    /// Whether the simulator corrupted the state of `member`, and it is not known to be repaired.
-    pub fn is_corrupted(&self, member: usize) -> bool {
-        self.facts.get(&member).is_some_and(|facts| facts.corrupted)
-    }
-
-    /// Whether `member` has the state that the others had at its index.
-    pub fn has_agreed_state(&self, member: usize) -> bool {
-        let Some((index, revision, state_hash)) = self.last_applied(member) else { return false };
-        self.applied.get(&index).is_some_and(|recorded| recorded.has_state(revision, state_hash))
-    }
-
-    /// Forgets all but the last `count` entries, so that an endless run has bounded memory. Later
-    /// reports about older entries are no longer compared with the first ones.
-    pub fn keep_last(&mut self, count: u64) {
-        let first = self.highest_committed.saturating_sub(count);
-        self.committed.extract_if(..first, |_, _| true).for_each(drop);
-        self.applied.extract_if(..first, |_, _| true).for_each(drop);
-    }
-
-    /// How many terms had a leader.
-    pub fn elections(&self) -> usize {
-        self.leaders.len()
-    }
-
     /// Checks that the disks of a quorum hold the last committed entry, and so all entries before
     /// it. `images[m]` is what the disk of member `m` has at that index.
-    ///
-    /// # Errors
-    /// Returns a `CommittedIsDurable` violation if too few disks hold the entry.
-    pub fn check_durable(&self, at: Nanos, images: &[DurableEntry]) -> Result<(), Violation> {
-        let index = self.highest_committed;
+    fn check_durable(&self, log: &ReportedLog, images: &[DurableEntry]) -> Verdict {
+        let index = log.commit_index;
         // No entry is known at this index if the cluster is new or was just restored.
         let Some(&CommittedEntry { term, reporter, .. }) = self.committed.get(&index) else {
             return Ok(());
@@ -269,7 +204,7 @@ impl Raft {
         let is_durable = if term == BOOTSTRAP_TERM {
             counts_as_durable(images.get(reporter), index, term)
         } else {
-            self.on_quorum(index, images.len(), |member| {
+            on_quorum(log, index, images.len(), |member| {
                 counts_as_durable(images.get(member), index, term)
             })
         };
@@ -280,55 +215,39 @@ impl Raft {
         let text = format!(
             "entry {index} of term {term} is committed, but the durable images have: {images:?}"
         );
-        Err(Violation::new(Guarantee::CommittedIsDurable, Some(at), text))
-    }
-
-    /// The members after the newest change that any member has applied.
-    pub fn configuration(&self) -> Option<Configuration> {
-        self.configurations.values().next_back().copied()
-    }
-
-    /// Whether `holds` is true for a majority of the voters that may have committed `index`.
-    /// Before any configuration is known, there are `member_count` voters.
-    fn on_quorum(&self, index: u64, member_count: usize, holds: impl Fn(usize) -> bool) -> bool {
-        // A leader uses the last configuration that it has applied, which may be one behind.
-        let mut last_two = self.configurations.range(..index).rev().take(2).peekable();
-        if last_two.peek().is_none() {
-            return each(MemberSet::MAX).filter(|member| holds(*member)).count() > member_count / 2;
-        }
-
-        last_two.any(|(_, configuration)| {
-            let holders = each(configuration.voters).filter(|voter| holds(*voter)).count();
-            holders > configuration.voters.count_ones() as usize / 2
-        })
+        fail(Guarantee::CommittedIsDurable, text)
     }
 
     /// Checks that all members report the same configuration after an entry, and that it is a
     /// legal successor of the previous one.
-    fn check_configuration(&mut self, member: usize, index: u64, new: Configuration) -> Verdict {
+    fn check_configuration(
+        &self,
+        log: &ReportedLog,
+        member: usize,
+        index: u64,
+        new: Configuration,
+    ) -> Verdict {
         if new.removed & (new.voters | new.learners) != 0 {
             let text = format!("entry {index} re-adds a removed member: {new:x?}");
             return fail(Guarantee::MembershipSafety, text);
         }
 
-        // After installing a snapshot, a member reports a known configuration at a later index.
-        let previous = self.configurations.range(..index).next_back();
-        if previous.is_some_and(|(_, old)| *old == new) {
+        if log.repeats(index, new) {
             return Ok(());
         }
 
-        let recorded = *self.configurations.entry(index).or_insert(new);
+        let recorded = log.configurations.get(&index).copied().unwrap_or(new);
         if recorded != new {
             let text = format!("after {index} member {member} has {new:x?}, others {recorded:x?}");
             return fail(Guarantee::MembershipSafety, text);
         }
-        self.check_transition(index, new)
+        self.check_transition(log, index, new)
     }
 
     /// Checks the step to the configuration at `index`: at most one voter changes, promoted
     /// learners have caught up, and removed members stay removed.
-    fn check_transition(&self, index: u64, new: Configuration) -> Verdict {
-        let Some((before, old)) = self.configurations.range(..index).next_back() else {
+    fn check_transition(&self, log: &ReportedLog, index: u64, new: Configuration) -> Verdict {
+        let Some((before, old)) = log.configurations.range(..index).next_back() else {
             return Ok(());
         };
         for promoted in each(old.learners & new.voters) {
@@ -337,7 +256,7 @@ impl Raft {
 
         // A member that installed a snapshot reports several changes as one, so the single-voter
         // rule applies only if all entries in between were reported.
-        let reported_between = self.applied.range(before + 1..index).count() as u64;
+        let reported_between = log.applied.range(before + 1..index).count() as u64;
         let is_single_change = reported_between == index - before - 1;
         let changed_voters = (old.voters ^ new.voters).count_ones();
         let forgets_removal = old.removed & !new.removed != 0;
@@ -406,7 +325,7 @@ impl Raft {
     /// Checks that a term has one leader, and that this leader has the durable votes of a quorum. A
     /// vote that is lost in a crash could be given twice. `member` is the leader's number in the
     /// simulator, and `id` is its member ID, which the votes name.
-    fn check_leader(&mut self, member: usize, term: u64, id: u64) -> Verdict {
+    fn check_leader(&mut self, log: &ReportedLog, member: usize, term: u64, id: u64) -> Verdict {
         if let Some(other) = self.leaders.insert(term, member)
             && other != member
         {
@@ -417,7 +336,7 @@ impl Raft {
         // The electorate is a configuration that the leader has applied. `on_quorum` considers only
         // those before its index, so `applied + 1` includes a change at `applied` itself.
         let applied = self.facts.get(&member).map_or(0, |facts| facts.applied);
-        if self.on_quorum(applied + 1, self.facts.len(), |voter| self.has_voted(voter, term, id)) {
+        if on_quorum(log, applied + 1, self.facts.len(), |voter| self.has_voted(voter, term, id)) {
             return Ok(());
         }
 
@@ -533,70 +452,6 @@ impl Raft {
         Ok(())
     }
 
-    /// Checks that the state of a loaded checkpoint is the one that results from applying the log.
-    fn check_loaded_state(
-        &mut self,
-        member: usize,
-        index: u64,
-        revision: i64,
-        state_hash: u64,
-    ) -> Verdict {
-        // No entry produced a restored state, so the members only have to agree on it.
-        if self.restored_at == Some(index) {
-            let entry =
-                AppliedEntry { term: BOOTSTRAP_TERM, revision, state_hash, reporter: member };
-            self.applied.entry(index).or_insert(entry);
-        }
-
-        let recorded = self.applied.get(&index).copied();
-        let facts = self.facts(member);
-        facts.applied = index;
-        facts.state = Some((index, revision, state_hash));
-
-        // Loading an empty or a correct state repairs a member that the simulator has corrupted.
-        if index == 0 || recorded.is_some_and(|recorded| recorded.has_state(revision, state_hash)) {
-            facts.corrupted = false;
-            return Ok(());
-        }
-        if facts.corrupted {
-            return Ok(());
-        }
-
-        let Some(recorded) = recorded else {
-            let text =
-                format!("member {member} has a checkpoint at {index}, which no member has applied");
-            return fail(Guarantee::StateMachineSafety, text);
-        };
-        let text = format!(
-            "the checkpoint of member {member} at {index}: revision {revision}, state \
-             {state_hash:016x}; member {} had revision {}, state {:016x}",
-            recorded.reporter, recorded.revision, recorded.state_hash
-        );
-        fail(Guarantee::StateMachineSafety, text)
-    }
-
-    /// Checks that a new checkpoint holds the state after its last entry, and nothing of the next
-    /// one. A restart would show the difference, but few checkpoints are ever loaded.
-    fn check_checkpoint(
-        &self,
-        member: usize,
-        index: u64,
-        revision: i64,
-        state_hash: u64,
-    ) -> Verdict {
-        let Some(recorded) = self.applied.get(&index) else { return Ok(()) };
-        if recorded.has_state(revision, state_hash) || self.is_corrupted(member) {
-            return Ok(());
-        }
-
-        let text = format!(
-            "member {member} wrote a checkpoint at {index} with revision {revision}, state \
-             {state_hash:016x}; after that entry member {} had revision {}, state {:016x}",
-            recorded.reporter, recorded.revision, recorded.state_hash
-        );
-        fail(Guarantee::StateMachineSafety, text)
-    }
-
     /// Checks that an installed snapshot ends with the committed entry at its index. From now on,
     /// the entries up to there count as durable and committed on the member.
     fn check_installed_snapshot(&mut self, member: usize, index: u64, term: u64) -> Verdict {
@@ -619,14 +474,14 @@ impl Raft {
 
     /// Checks the first report that an entry is committed: by then a quorum must have reported it
     /// as durable. That is the meaning of "committed", even if no crash puts it to the test.
-    fn check_durable_on_quorum(&self, member: usize, index: u64) -> Verdict {
+    fn check_durable_on_quorum(&self, log: &ReportedLog, member: usize, index: u64) -> Verdict {
         // Entries that were already committed at startup are exempt. They include the bootstrap
         // entries, which need no quorum.
         if self.facts.get(&member).is_none_or(|facts| index <= facts.recovered_commit) {
             return Ok(());
         }
 
-        let is_durable = self.on_quorum(index, self.facts.len(), |voter| {
+        let is_durable = on_quorum(log, index, self.facts.len(), |voter| {
             self.facts.get(&voter).is_some_and(|facts| facts.has_persisted(index))
         });
         if is_durable {
@@ -642,10 +497,10 @@ impl Raft {
     }
 
     /// Checks that a committed entry is durable on a quorum, and the same on all members.
-    fn check_commit(&mut self, index: u64, entry: CommittedEntry) -> Verdict {
+    fn check_commit(&mut self, log: &ReportedLog, index: u64, entry: CommittedEntry) -> Verdict {
         let member = entry.reporter;
         if !self.committed.contains_key(&index) {
-            self.check_durable_on_quorum(member, index)?;
+            self.check_durable_on_quorum(log, member, index)?;
         }
 
         let recorded = *self.committed.entry(index).or_insert(entry);
@@ -661,14 +516,13 @@ impl Raft {
         }
         self.check_committed_in_own_term(index)?;
 
-        self.highest_committed = self.highest_committed.max(index);
         let facts = self.facts(member);
         facts.committed = facts.committed.max(index);
         Ok(())
     }
 
     /// Checks that a member applies entries without gaps, and reaches the same state as the others.
-    fn check_apply(&mut self, index: u64, entry: AppliedEntry) -> Verdict {
+    fn check_apply(&mut self, view: &View, index: u64, entry: AppliedEntry) -> Verdict {
         let member = entry.reporter;
         let facts = self.facts(member);
         // 0 means that this process has applied nothing yet, so it may begin at any index.
@@ -678,14 +532,7 @@ impl Raft {
         }
 
         facts.applied = index;
-        facts.state = Some((index, entry.revision, entry.state_hash));
-        // A corrupted state may differ, and must not become the reference for other members.
-        if facts.corrupted {
-            return Ok(());
-        }
-
-        // The first report of an index is the reference for all later ones.
-        let recorded = *self.applied.entry(index).or_insert(entry);
+        let Some(recorded) = reference(view, member, index) else { return Ok(()) };
         if recorded.term == entry.term && recorded.has_state(entry.revision, entry.state_hash) {
             return Ok(());
         }
@@ -703,6 +550,73 @@ impl Raft {
         );
         fail(Guarantee::StateMachineSafety, text)
     }
+}
+
+/// Whether `holds` is true for a majority of the voters that may have committed `index`.
+/// Before any configuration is known, there are `member_count` voters.
+fn on_quorum(
+    log: &ReportedLog,
+    index: u64,
+    member_count: usize,
+    holds: impl Fn(usize) -> bool,
+) -> bool {
+    // A leader uses the last configuration that it has applied, which may be one behind.
+    let mut last_two = log.configurations.range(..index).rev().take(2).peekable();
+    if last_two.peek().is_none() {
+        return each(MemberSet::MAX).filter(|member| holds(*member)).count() > member_count / 2;
+    }
+
+    last_two.any(|(_, configuration)| {
+        let holders = each(configuration.voters).filter(|voter| holds(*voter)).count();
+        holders > configuration.voters.count_ones() as usize / 2
+    })
+}
+
+/// The first report of the state at `index`, with which that of `member` must agree. A state that
+/// the simulator has corrupted may differ.
+fn reference(view: &View, member: usize, index: u64) -> Option<&AppliedEntry> {
+    if view.corruption[member].since.is_some() { None } else { view.log.applied.get(&index) }
+}
+
+/// Checks that a loaded state is the one that results from applying the log.
+fn check_loaded_state(
+    view: &View,
+    member: usize,
+    index: u64,
+    revision: i64,
+    state_hash: u64,
+) -> Verdict {
+    if index == 0 || view.corruption[member].since.is_some() {
+        return Ok(());
+    }
+    if !view.log.applied.contains_key(&index) && view.log.restored_at != Some(index) {
+        let text =
+            format!("member {member} has a checkpoint at {index}, which no member has applied");
+        return fail(Guarantee::StateMachineSafety, text);
+    }
+    check_checkpoint(view, member, index, revision, state_hash)
+}
+
+/// Checks that a checkpoint holds the state after its last entry, and nothing of the next one. New
+/// checkpoints are checked too, because few are ever loaded.
+fn check_checkpoint(
+    view: &View,
+    member: usize,
+    index: u64,
+    revision: i64,
+    state_hash: u64,
+) -> Verdict {
+    let Some(recorded) = reference(view, member, index) else { return Ok(()) };
+    if recorded.has_state(revision, state_hash) {
+        return Ok(());
+    }
+
+    let text = format!(
+        "member {member} has a checkpoint at {index} with revision {revision}, state \
+         {state_hash:016x}; after that entry member {} had revision {}, state {:016x}",
+        recorded.reporter, recorded.revision, recorded.state_hash
+    );
+    fail(Guarantee::StateMachineSafety, text)
 }
 
 /// Whether a disk holds the entry of `term`. A disk that the simulator has corrupted counts too,
