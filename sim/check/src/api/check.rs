@@ -507,7 +507,9 @@ impl<'h> Checker<'h> {
                 let revisions = (hash.compact_revision, hash.hash_revision);
                 // All members must return the same hash for the same pair of revisions.
                 let first_hash = *self.hashes.entry(revisions).or_insert(hash.hash);
-                hash.hash == first_hash
+                let reason = "another response has a different hash for this revision";
+                ensure(hash.hash == first_hash, Guarantee::ReplicasAgree, reason)?;
+                true
             }
             (_, Response::Status(status)) => {
                 let applied = status.raft_applied_index;
