@@ -552,3 +552,71 @@ fn second_lock_holder_names_the_key_of_the_first() {
     let text = verdict.unwrap_err().brief().text;
     assert!(text.ends_with("jobs/1, created at revision 2, is first in the queue"), "{text}");
 }
+
+#[test]
+fn event_for_an_unknown_watcher_is_rejected() {
+    assert_violates(Guarantee::Unique, |history| history.streams[0].responses[1].1.watch_id = 5);
+}
+
+#[test]
+fn previous_value_that_was_not_requested_is_rejected() {
+    assert_violates(Guarantee::PrevKv, |history| {
+        history.streams[0].responses[3].1.events[0].prev_kv = Some(version(1));
+    });
+}
+
+#[test]
+fn resumed_watch_must_not_skip_an_event() {
+    let mut watch = stream();
+    watch.responses.pop();
+    assert_eq!(check(&History { resuming_watches: vec![watch.clone()], ..history() }), Ok(()));
+
+    watch.responses.drain(1..3);
+    assert_violates(Guarantee::Resumable, |history| history.resuming_watches.push(watch));
+}
+
+#[test]
+fn watch_without_faults_must_get_a_response() {
+    assert_violates(Guarantee::TimelyEvents, |history| {
+        history.streams[0].responses.clear();
+        history.streams[0].context.returned_at = Some(SECOND);
+    });
+}
+
+#[test]
+fn production_client_must_be_first_in_the_queue_of_its_lock() {
+    let hold = |kv| LockHold {
+        client: 0,
+        name: "jobs".into(),
+        kv,
+        revision: 2,
+        time: 0..1,
+        end: HoldEnd::Finished,
+    };
+
+    assert_violates(Guarantee::MutualExclusion, |history| {
+        history.lock_holds.push(hold(version(1)))
+    });
+}
+
+#[test]
+fn members_must_return_the_same_hash() {
+    let add_hashes = |history: &mut History, hashes: [u32; 2]| {
+        for hash in hashes {
+            let response = with!(HashKvResponse {
+                header: header(2),
+                hash: hash,
+                hash_revision: 2,
+                compact_revision: -1
+            });
+            let request = Request::HashKV(HashKvRequest { revision: 2 });
+            let outcome = Some(Ok(Response::HashKV(response)));
+            history.calls.push(Call { context: context(1, 1), request, outcome });
+        }
+    };
+
+    let mut agreeing = history();
+    add_hashes(&mut agreeing, [7, 7]);
+    assert_eq!(check(&agreeing), Ok(()));
+    assert_violates(Guarantee::ReplicasAgree, |history| add_hashes(history, [7, 8]));
+}

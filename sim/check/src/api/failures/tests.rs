@@ -4,7 +4,8 @@ use crate::causes::conditions::Leadership;
 use crate::causes::ledger::{ALL, Ledger};
 use crate::causes::{Cause, Timing};
 use crate::coverage::Coverage;
-use crate::history::calls::Request;
+use crate::guarantee::Guarantee;
+use crate::history::calls::{Request, Response};
 use crate::history::requests;
 use crate::history::{CLIENT_TIMED_OUT, Call, Context, History, Limits};
 use detcd_proto::{Error, to_status};
@@ -289,4 +290,49 @@ fn transfer_outlasts_the_tolerance_of_the_previous_election() {
 
     ledger.advance(11 * SECOND + SECOND / 50);
     assert_eq!(ledger.condition().leadership, Leadership::Transfer);
+}
+
+/// The guarantee that `calls` violate, given the faults in `ledger`.
+fn violated(mut ledger: Ledger, calls: Vec<Call>) -> Option<Guarantee> {
+    ledger.advance(60 * SECOND);
+    let options = Options::production(3);
+    let history = History { calls, limits: Limits::of(&options), ..History::default() };
+    let checked = super::check(
+        &options,
+        &history,
+        &ledger.conditions,
+        &|_, _| true,
+        &mut Coverage::default(),
+    );
+    checked.err().map(|violation| violation.guarantee)
+}
+
+#[test]
+fn lost_request_must_time_out_after_its_fault() {
+    let mut ledger = healthy_cluster();
+    ledger.add_cause(Cause::Paused, 1 << 2, SECOND);
+    let pending =
+        |secs| vec![Call { context: context(2, secs), request: requests::get("a"), outcome: None }];
+
+    assert_eq!(violated(ledger.clone(), pending(10..15)), None);
+    assert_eq!(violated(ledger, pending(10..50)), Some(Guarantee::RequestsTerminate));
+}
+
+#[test]
+fn median_put_waits_only_for_its_messages_and_fsyncs() {
+    let write = healthy_cluster().conditions.timing.write;
+    let puts = |latency| {
+        let put = |second| Call {
+            context: Context {
+                returned_at: Some(second * SECOND + latency),
+                ..context(0, second..second)
+            },
+            request: requests::put("a", "b".into()),
+            outcome: Some(Ok(Response::Put(Default::default()))),
+        };
+        (20..30).map(put).collect()
+    };
+
+    assert_eq!(violated(healthy_cluster(), puts(write)), None);
+    assert_eq!(violated(healthy_cluster(), puts(write + 1)), Some(Guarantee::TimelyWrites));
 }
