@@ -270,8 +270,8 @@ pub(crate) fn check_no_leader_incidents(dir: &Path) -> Result<()> {
 }
 
 /// Lists the incidents of a directory with their titles: first the guide's three causes of "no
-/// leader", then its other documented incidents, the recorded outages, and the numbered plans that
-/// the simulator has found.
+/// leader", then its other documented incidents, the recorded outages, and the plans that the
+/// simulator has found.
 pub(crate) fn list(dir: &Path) -> Result<String> {
     let mut incidents = if dir.is_dir() {
         read_all(dir)?
@@ -319,10 +319,10 @@ impl Group {
             Group::NoLeader
         } else if name.starts_with("known-") {
             Group::KnownOutage
-        } else if name.starts_with(|first: char| first.is_ascii_digit()) {
-            Group::Found
-        } else {
+        } else if BUILT_IN.iter().any(|(built_in, _)| built_in == name) {
             Group::OtherDocumented
+        } else {
+            Group::Found
         }
     }
 
