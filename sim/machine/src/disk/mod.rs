@@ -313,8 +313,8 @@ impl SimDisk {
         self.state().used_bytes()
     }
 
-    /// Makes the file creations and removals in `dir` durable, as the kernel eventually does without
-    /// an fsync. Until then, the disk keeps the contents of the removed files.
+    /// Makes the file creations and removals in `dir` durable, as the kernel eventually does
+    /// without an fsync. Until then, the disk keeps the contents of the removed files.
     pub fn write_back_names(&self, dir: &Path) {
         let tree = &mut self.state().tree;
         tree.persist(dir, tree.seq());
