@@ -5,6 +5,7 @@ use sim_bridge::setup::{Kind, Setup};
 use sim_check::history::Call;
 use sim_check::outcome::Outcome;
 use sim_machine::heap;
+use sim_machine::random::SimRng;
 use sim_machine::time::SECOND;
 use sim_report::isolation::isolated;
 use std::collections::BTreeMap;
@@ -219,21 +220,22 @@ fn control_port_rejects_browsers_and_impossible_faults() {
 #[derive(Default)]
 struct LongRun {
     hours: usize,
-    puts_per_burst: u32,
     bursts: u64,
     /// The connections of the latest burst.
     open: Range<ConnectionId>,
     /// The newest revision in a response.
     revision: u64,
-    /// For each hour, the most bytes that the simulation had on the heap.
-    peak_bytes: Vec<i64>,
+    /// For each hour, the fewest bytes that the simulation had on the heap. A leak raises these,
+    /// whereas the peaks depend on when the members reclaim their files.
+    least_bytes: Vec<i64>,
 }
 
 impl LongRun {
     fn burst(&mut self) -> Vec<Input> {
         self.bursts += 1;
         let compaction = format!(r#"{{"revision":{}}}"#, self.revision);
-        let mut requests = vec![(MEMBER, post("/v3/kv/put", PUT)); self.puts_per_burst as usize];
+        let mut requests =
+            Vec::from_iter((0..20).map(|put| (MEMBER, large_put(self.bursts * 20 + put))));
         requests.push((MEMBER, post("/v3/kv/compaction", &compaction)));
         if self.bursts.is_multiple_of(60) {
             let kill = r#"{"fault":"kill","target":"leader","down_ms":3000}"#;
@@ -258,11 +260,11 @@ impl Outside for LongRun {
                 self.revision = self.revision.max(revision_in(&bytes).unwrap_or(0));
             }
         }
-        if now.as_secs() / 3600 > self.peak_bytes.len() as u64 {
-            self.peak_bytes.push(heap::take_peak_bytes());
-        }
+        let hour = (now.as_secs() / 3600) as usize;
+        self.least_bytes.resize(hour + 1, i64::MAX);
+        self.least_bytes[hour] = self.least_bytes[hour].min(heap::used_bytes());
 
-        if self.peak_bytes.len() == self.hours {
+        if hour == self.hours {
             vec![Input::End(None)]
         } else if now.as_secs() / 10 > self.bursts {
             self.burst()
@@ -270,6 +272,13 @@ impl Outside for LongRun {
             Vec::new()
         }
     }
+}
+
+/// Large random values soon fill the history, and make the members rewrite their data files often.
+fn large_put(seed: u64) -> Vec<u8> {
+    let mut rng = SimRng::new(seed, "value");
+    let base64 = String::from_iter((0..768).map(|_| format!("{:016x}", rng.next())));
+    post("/v3/kv/put", &format!(r#"{{"key":"YQ==","value":"{base64}"}}"#))
 }
 
 fn revision_in(response: &[u8]) -> Option<u64> {
@@ -280,13 +289,14 @@ fn revision_in(response: &[u8]) -> Option<u64> {
 #[test]
 #[ignore = "simulates three hours"]
 fn served_cluster_has_flat_memory() {
-    let mut run = LongRun { hours: 3, puts_per_burst: 170, ..LongRun::default() };
+    let mut run = LongRun { hours: 3, ..LongRun::default() };
 
     let (_, remarks) = serve(IDLE, false, &mut run);
 
     // The history and the flight recordings reach their limits within the first hour.
     assert!(remarks[0].contains("size limit"), "{remarks:?}");
-    assert!(run.revision > 170_000, "only {} puts succeeded", run.revision);
-    let growth = run.peak_bytes[2] - run.peak_bytes[1];
-    assert!(growth < 256 << 10, "peak heap in each hour: {:?}", run.peak_bytes);
+    assert!(run.revision > 20_000, "only {} puts succeeded", run.revision);
+    println!("least heap in each hour: {:?}", &run.least_bytes[..run.hours]);
+    let growth = run.least_bytes[2] - run.least_bytes[1];
+    assert!(growth < 256 << 10, "the heap grew by {growth} bytes in an hour");
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// The term of the entries that add the initial members of a cluster. No leader has this term.
 pub(crate) const BOOTSTRAP_TERM: u64 = 1;
 /// The number of entries that a run with a full history remembers.
-const ENTRIES_KEPT: u64 = 50_000;
+const ENTRIES_KEPT: u64 = 5_000;
 
 /// The first report about each entry. The Raft checker compares all later ones with it.
 #[derive(Clone, Debug, Default)]

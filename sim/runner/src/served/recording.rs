@@ -1,10 +1,11 @@
 //! Bounds the history of a run that may last for days, and checks it at the end.
 
+use detcd_storage::data_file::HINT_DIR;
 use sim_check::observation::Observation;
 use sim_check::trace::clock;
 use sim_cluster::caller::tap::Tap;
+use sim_cluster::directories::{DATA_DIR, checkpoint_dir};
 use sim_cluster::members::cluster::Cluster;
-use sim_machine::disk::DATA_DIR;
 use sim_machine::time::{Nanos, SECOND};
 use std::path::Path;
 
@@ -29,7 +30,7 @@ impl Recording {
 
     /// Ends the history if it has reached its limit, and frees what is recorded besides it.
     pub(super) fn limit(&mut self) {
-        self.free_flight_recordings();
+        self.free_removed_files();
 
         let event_log = self.cluster.event_log();
         let view = event_log.view();
@@ -46,18 +47,20 @@ impl Recording {
         }
     }
 
-    /// A flight recorder never syncs its directory, so the simulated disk would keep each segment
-    /// that it has removed.
-    fn free_flight_recordings(&mut self) {
+    /// Members never sync the directories of their flight recordings and hint files, so the
+    /// simulated disk would keep each file that is removed there.
+    fn free_removed_files(&mut self) {
         let now = self.cluster.event_log().now();
         if now < self.written_back_at + WRITEBACK_INTERVAL {
             return;
         }
 
         self.written_back_at = now;
-        let dir = Path::new(DATA_DIR).join("flight");
+        let dirs = [Path::new(DATA_DIR).join("flight"), checkpoint_dir().join(HINT_DIR)];
         for member in 0..self.cluster.slot_count() {
-            self.cluster.disk(member).write_back_names(&dir);
+            for dir in &dirs {
+                self.cluster.disk(member).write_back_names(dir);
+            }
         }
     }
 
