@@ -10,6 +10,7 @@ use crate::support::timeouts::{LONG_TIMEOUT, TIMEOUT};
 use detcd_client::{Client, Config, Watch};
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::request_op::Request;
+use futures::future::join_all;
 use harness::usage::peak_rss_mib;
 use harness::{Cluster, eventually_async};
 use rand::distr::{Alphanumeric, SampleString};
@@ -103,6 +104,24 @@ async fn only_the_watcher_with_oversized_events_is_canceled() {
 
     let previous = next(&mut of_one_value).await.events.remove(0).prev_kv;
     assert_eq!(previous.map(|kv| kv.value.len()), Some(100_000));
+}
+
+#[tokio::test]
+async fn events_that_fit_for_one_watcher_reach_several() {
+    // The response fits only if the memory of the queued events counts toward it.
+    const KEYS: usize = 12_000;
+    let (_cluster, url, mut client) = start().await;
+    put_values(&url, "a/", KEYS, /* value_bytes */ 1000).await;
+    let mut watches = Vec::new();
+    for _ in 0..4 {
+        watches.push(watch(&client, prefix_request("a/"), /* prev_kv */ true).await);
+    }
+
+    client.call(deletion("a/", /* prev_kv */ false)).await.unwrap();
+
+    for response in join_all(watches.iter_mut().map(next)).await {
+        assert_eq!(response.events.len(), KEYS, "{}", response.cancel_reason);
+    }
 }
 
 #[tokio::test]

@@ -151,9 +151,10 @@ impl WatchStream {
             self.keep_reservations(&polled, response_bytes);
 
             // A stream that waited while it holds memory could deadlock with others.
-            let may_wait =
-                polled.is_pending() && self.reservation.is_none() && self.load_bytes == 0;
-            let (true, Some(batch)) = (may_wait, refused) else { return polled };
+            if polled.is_ready() || self.reservation.is_some() || self.load_bytes > 0 {
+                return polled;
+            }
+            let Some(batch) = refused else { return polled };
             let permit = self.permit.clone();
             let wait = async move { permit.wait_for(encoding_bytes(&permit, batch)).await };
             self.reservation = Some(Reservation { batch: Some(batch), wait: wait.boxed() });
@@ -249,7 +250,12 @@ impl WatchStream {
 
 /// The additional memory needed to send `batch`, beyond what its queued events already take.
 fn encoding_bytes(permit: &Permit, batch: Batch) -> usize {
-    permit.response_bytes(batch.size) - batch.queued_bytes.min(batch.size.bytes)
+    let beyond = |held: usize| permit.response_bytes(batch.size) - held.min(batch.size.bytes);
+    let bytes = beyond(batch.share_bytes);
+
+    // A watcher must not be canceled because others have queued the same events. A reservation of
+    // this size leaves no room for a second one, so it may count all of their memory as its own.
+    if permit.is_oversized(bytes) { beyond(batch.queued_bytes) } else { bytes }
 }
 
 impl Stream for WatchStream {

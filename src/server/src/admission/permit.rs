@@ -303,6 +303,13 @@ impl Permit {
         charges::response_bytes(size, self.kind().is_json)
     }
 
+    /// Whether a reservation of `bytes` would be rejected even if no other RPC held memory.
+    pub fn is_oversized(&self, bytes: usize) -> bool {
+        let Some(inner) = &self.0 else { return false };
+        !self.has_reserved(bytes)
+            && inner.admission.with_state(|state| bytes > state.call_bytes_max())
+    }
+
     /// Tries to grow this RPC's data reservation to at least `bytes` without waiting.
     pub fn try_reserve(&self, bytes: usize) -> bool {
         let Some(inner) = &self.0 else { return true };

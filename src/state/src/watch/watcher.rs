@@ -82,9 +82,11 @@ pub struct Batch {
     pub revision: i64,
     /// The number of events and their total size.
     pub size: ResponseSize,
-    /// The memory that the events take while they wait. A revision's memory is split among all
-    /// watchers that have it queued.
+    /// The memory that the events take while they wait.
     pub queued_bytes: usize,
+    /// This watcher's part of `queued_bytes`. A revision's memory is split among all watchers that
+    /// have it queued.
+    pub share_bytes: usize,
     /// The number of pending items in the batch.
     pub(crate) items: usize,
     /// Whether the events need a load before they can be sent.
@@ -198,7 +200,8 @@ impl Watcher {
             batch.items += 1;
             batch.revision = item.revision;
             batch.size += ResponseSize { keys: item.event_count, bytes: item.size_bytes };
-            batch.queued_bytes += item.queued.bytes / Arc::strong_count(&item.queued);
+            batch.queued_bytes += item.queued.bytes;
+            batch.share_bytes += item.queued.bytes / Arc::strong_count(&item.queued);
             batch.has_cold_values |= item.has_cold_values;
         }
         batch
