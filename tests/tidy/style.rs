@@ -407,10 +407,11 @@ fn crates_have_no_forbidden_dependencies() {
     }
 }
 
-/// Crates without examples set `doctest = false`, which keeps empty sections out of the output of
-/// `cargo test`. An example added to such a crate would silently never run.
+/// Every crate sets `doctest = false`, because cargo would run its examples after the verdict of
+/// `cargo test`. An example in a crate that the `doctests` stage omits would silently never run.
 #[test]
 fn crates_with_examples_run_their_doc_tests() {
+    let stages = fs::read_to_string(root().join("xtask/src/stages.rs")).unwrap();
     let mut offences = Vec::new();
     for source in sources() {
         let Some((crate_dir, _)) = source.path.split_once("/src/") else { continue };
@@ -419,8 +420,10 @@ fn crates_with_examples_run_their_doc_tests() {
         let doc_lines = source.text.lines().filter_map(|line| line.trim().strip_prefix("//"));
         let fences = doc_lines.filter_map(|line| line.get(1..)?.trim().strip_prefix("```"));
         let has_example = fences.step_by(2).any(|language| ["", "no_run"].contains(&language));
-        if has_example && manifest.contains("doctest = false") {
-            offences.push(format!("{}: remove `doctest = false` from its crate", source.path));
+        let name = manifest.lines().find_map(|line| line.strip_prefix("name = ")).unwrap();
+        let selection = format!("\"--package={}\"", name.trim_matches('"'));
+        if has_example && !stages.contains(&selection) {
+            offences.push(format!("{}: add its crate to the `doctests` stage", source.path));
         }
     }
     assert_none(offences);
