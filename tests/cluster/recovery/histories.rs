@@ -262,8 +262,13 @@ async fn backup_that_is_restored_again_on_a_majority_is_another_history() {
     start(&mut cluster, &[0, 1]);
     put_keys(&cluster, 0, "new", 2 * OLD_KEYS).await;
 
-    // Both histories also have the backup's key, and the one that `wait_writable` had put.
+    // The old member starts first, so that no check at startup can warn it.
+    kill(&mut cluster, &[0, 1]);
     cluster.spawn(2).unwrap();
+    wait_for_log_lines(&cluster, 2, &["now serving peer"]);
+    start(&mut cluster, &[0, 1]);
+
+    // Both histories also have the backup's key, and the one that `wait_writable` had put.
     assert_halts_intact(&mut cluster, 2, OLD_KEYS + 2);
     assert_serve_new_history(&cluster, &[0, 1], 2 * OLD_KEYS).await;
 }
