@@ -39,8 +39,8 @@ pub(crate) async fn measure(
     let duration = options.scaled(DURATION);
     let work = async {
         futures::try_join!(
-            open_loop(PER_SECOND, duration, |number, due| put(number, due)),
-            open_loop(PER_SECOND, duration, |number, due| read(number, due)),
+            open_loop(PER_SECOND, duration, &put),
+            open_loop(PER_SECOND, duration, &read),
         )
     };
     let ((puts, reads), usage) = meter::during(cluster, work).await?;
