@@ -257,13 +257,11 @@ fn documented_scenarios_match_their_source() {
     let sources = files(&root().join("tests/scenarios/src"), ".rs");
     let source: String = sources.iter().map(|path| fs::read_to_string(path).unwrap()).collect();
 
-    for page in ["README.md", "docs/tutorials/scenarios.md"] {
-        let blocks = page_at(page).rust_blocks.iter();
-        let examples = Vec::from_iter(blocks.filter(|code| code.contains("Scenario::new")));
+    let blocks = page_at("docs/tutorials/scenarios.md").rust_blocks.iter();
+    let examples = Vec::from_iter(blocks.filter(|code| code.contains("Scenario::new")));
 
-        assert!(!examples.is_empty(), "{page} shows no scenario");
-        for example in examples {
-            assert!(source.contains(example), "{page} differs from the source:\n{example}");
-        }
+    assert!(!examples.is_empty(), "the tutorial shows no scenario");
+    for example in examples {
+        assert!(source.contains(example), "the tutorial differs from the source:\n{example}");
     }
 }

@@ -14,8 +14,10 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
-/// The pages in `docs/tutorials` and `docs/operations` whose commands are run.
-pub(crate) const PAGES: [&str; 12] = [
+/// The pages whose commands are run: the README, and some of `docs/tutorials` and
+/// `docs/operations`.
+pub(crate) const PAGES: [&str; 13] = [
+    "README",
     "first-cluster",
     "secure",
     "outages",
@@ -119,8 +121,8 @@ fn link_simulator(dir: &Path) -> Result<PathBuf> {
 }
 
 fn find_page(page: &str) -> PathBuf {
-    let docs = Path::new(REPOSITORY).join("docs");
-    let paths = ["tutorials", "operations"].map(|part| docs.join(format!("{part}/{page}.md")));
+    let dirs = ["docs/tutorials", "docs/operations", "."];
+    let paths = dirs.map(|dir| Path::new(REPOSITORY).join(format!("{dir}/{page}.md")));
     paths.into_iter().find(|path| path.exists()).expect("page should exist")
 }
 
