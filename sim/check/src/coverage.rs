@@ -180,11 +180,8 @@ pub const ALL: &[(&str, &str)] = &[
     ("paused with a pending request", "a member was paused for longer than the request timeout"),
     ("halted after a rollback", "a leader proved that a follower had lost entries"),
     ("backup restored on some members", "the others started empty, yet all ended up with the data"),
-    (
-        "empty member exited: a peer was restored",
-        "the member would have bootstrapped an empty cluster",
-    ),
-    ("restored member exited: a cluster exists", "the empty members had already elected a leader"),
+    ("history forked", "two members committed different entries at one index"),
+    ("halted after a fork", "a member halted or refused to start after the history had forked"),
     ("write misdirected", "a WAL or checkpoint write landed in the wrong place"),
     ("value repaired", "a member fetched a corrupt value from a peer"),
     ("data file repaired", "an intact data file replaced a corrupt one"),
@@ -280,6 +277,8 @@ pub const REQUIRED: &[&str] = &[
     "disk full",
     "served over a reverse peer connection",
     "files set aside after majority data loss",
+    "halted after a fork",
+    "backup restored on some members",
     "space reclaimed on full disks",
     "full follower stopped serving",
     "automatic compaction",
@@ -388,6 +387,8 @@ pub const MUST_BE_EXERCISED: &[Guarantee] = {
         SpaceReclaimed,
         RollbackRecovery,
         RepairKeepsData,
+        ForksStayApart,
+        FreshRevisions,
     ]
 };
 

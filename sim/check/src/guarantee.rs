@@ -116,6 +116,11 @@ pub enum Guarantee {
     RollbackRecovery,
     /// Even if a majority has lost data, no repair deletes what is still readable.
     RepairKeepsData,
+    /// Once a history has forked, a member stays on the branch that it knows to be committed,
+    /// unless a fault reverts its disk.
+    ForksStayApart,
+    /// After a restore or a forced start, no write gets a revision that existed before.
+    FreshRevisions,
     /// A daemon exits promptly with status 0 after a shutdown signal. After a failure, it prints
     /// the reason and exits with status 1, or with 6 after a halt or a safety refusal.
     CleanExit,

@@ -1,6 +1,6 @@
 //! The circumstances that decide whether a guarantee is checked.
 
-use sim_plan::Plan;
+use sim_plan::{Plan, World};
 
 /// What drives a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,16 +24,12 @@ pub enum RunKind {
 impl RunKind {
     /// The kind with which the run of `plan` begins.
     pub(crate) fn of(plan: &Plan) -> RunKind {
-        if plan.fuzzes_store {
-            RunKind::Store
-        } else if plan.statefulset {
-            RunKind::StatefulSet
-        } else if plan.majority_data_loss {
-            RunKind::MajorityDataLoss
-        } else if plan.is_scripted {
-            RunKind::Scenario
-        } else {
-            RunKind::Plan
+        match plan.world {
+            World::Cluster if plan.is_scripted => RunKind::Scenario,
+            World::Cluster => RunKind::Plan,
+            World::MajorityDataLoss => RunKind::MajorityDataLoss,
+            World::StatefulSet => RunKind::StatefulSet,
+            World::Store => RunKind::Store,
         }
     }
 }

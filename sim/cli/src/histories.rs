@@ -14,6 +14,7 @@ use sim_check::history::calls::{Request, Response};
 use sim_check::history::rejections::has_no_effect;
 use sim_check::history::{Call, History};
 use sim_machine::random::SimRng;
+use sim_plan::World;
 use sim_report::files;
 use std::path::Path;
 
@@ -35,8 +36,11 @@ pub(crate) fn write(plans: Plans, first: u64, seeds: u64, dir: &Path) -> anyhow:
         // The independent checker only supports plain workloads.
         let mut plan = plans.generate(seed);
         plan.workload = plan.workload.plain();
-        // A recovery from a disaster loses writes by design, so its history is not linearizable.
+        // These lose writes by design, so their histories are not linearizable.
         plan.disaster = None;
+        if plan.world == World::MajorityDataLoss {
+            continue;
+        }
 
         let outcome = run::run(&plan, true);
         outcome.check()?;

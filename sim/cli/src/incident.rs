@@ -11,7 +11,7 @@ use sim_check::guarantee::Violation;
 use sim_check::outcome::Outcome;
 use sim_machine::time::MILLISECOND;
 use sim_plan::InvalidPlan;
-use sim_plan::{Plan, spelling};
+use sim_plan::{Plan, World, spelling};
 use sim_report::files::{self, FileError};
 use sim_report::page::{self, PAGES};
 use sim_report::shrink::{Shrunk, shrink};
@@ -170,7 +170,7 @@ impl Incident {
         page: Option<&str>,
         options: &TraceOptions,
     ) -> Result<(String, PathBuf), RenderError> {
-        if !self.plan.lists_faults() {
+        if self.plan.world == World::Store {
             return Err(RenderError::FaultsNotInPlan);
         }
         let Some(mut record) = outcome.record.clone() else {

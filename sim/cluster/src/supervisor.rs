@@ -9,6 +9,8 @@ use tokio::sync::mpsc;
 
 /// The minimum time for which a member stays down after its process has exited.
 const DOWN_MS: u64 = 200;
+/// The same for a member that may never be able to start.
+const BACKOFF_MS: u64 = 500;
 
 /// Restarts members whose process has exited, as systemd would. An exit that no disk fault, signal
 /// or membership change explains is a violation.
@@ -23,6 +25,11 @@ pub async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop
 
         let event_log = cluster.event_log();
         event_log.line(format_args!("m{member} has stopped: {}", stop.reason));
+        if !cluster.plan().world.is_cluster() {
+            restart_always(&cluster, stop);
+            continue;
+        }
+
         let is_removed = membership::is_gone(&cluster, &stop);
         if is_removed {
             event_log.reach("removed member stopped");
@@ -71,6 +78,19 @@ pub async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop
         durable_images::check(&cluster);
         tokio::spawn(restart_later(cluster.clone(), stop, down_ms));
     }
+}
+
+/// Restarts a member whatever the reason of its exit, as a kubelet does. A removed pod may rejoin,
+/// and a halted member may get another disk.
+fn restart_always(cluster: &Cluster, stop: Stop) {
+    let member = stop.member;
+    let is_orderly = matches!(stop.kind, StopKind::Requested | StopKind::Removed);
+    let is_explained = is_orderly || cluster.is_tolerated(&stop);
+    let reason = &stop.reason;
+    cluster.event_log().observe(Observation::Supervised { member, reason, is_explained });
+
+    cluster.kill_and_hold(member, /* power_cut */ cluster.disk(member).has_crashed());
+    tokio::spawn(restart_later(cluster.clone(), stop, BACKOFF_MS));
 }
 
 /// Starts a stopped member again after `down_ms`.

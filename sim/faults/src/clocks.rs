@@ -21,7 +21,7 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
         }
         faults_of!(
             Partition Network Crash Pause SlowSteps SlowDisk DiskError Corruption Membership
-            Operation Overload Instance
+            Operation Overload Instance DataLoss Kubernetes
         ) => unreachable!("{fault:?} is of another kind"),
     }
 }

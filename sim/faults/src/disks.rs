@@ -76,7 +76,7 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
         }
         faults_of!(
             Partition Network Crash Pause SlowSteps Corruption Clock Membership Operation Overload
-            Instance
+            Instance DataLoss Kubernetes
         ) => unreachable!("{fault:?} is of another kind"),
     }
 }

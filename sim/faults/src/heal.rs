@@ -2,7 +2,7 @@
 //! healed members recover. They are listed in `RunState::healed_members`.
 
 use crate::corruption::memory;
-use crate::{clocks, partitions};
+use crate::{clocks, partitions, pods};
 use detcd_proto::Error;
 use detcd_proto::etcdserverpb::HashKvRequest;
 use detcd_timeline::record::EventKind;
@@ -19,6 +19,7 @@ use sim_cluster::owned::AbortOnDrop;
 use sim_machine::random::SimRng;
 use sim_machine::time::{Nanos, SECOND};
 use sim_machine::timer;
+use sim_plan::World;
 use sim_plan::fault::{Direction, Fault};
 use sim_plan::options::Mode;
 use std::time::Duration;
@@ -30,11 +31,15 @@ const CORRUPTION_MAX: Nanos = 12 * SECOND;
 /// Ends the faults. The healed members must then elect a leader, catch up, serve, and agree.
 pub async fn heal(cluster: &Cluster) {
     let event_log = cluster.event_log();
+    let has_pods = cluster.plan().world == World::StatefulSet;
+    if has_pods {
+        pods::settle(cluster).await;
+    }
     end_faults(cluster);
 
     // A membership change requested during the faults may still take effect.
     let mut _following = None;
-    if cluster.plan().changes_members() || cluster.plan().is_scripted {
+    if cluster.plan().changes_members() || cluster.plan().is_scripted || has_pods {
         _following = Some(AbortOnDrop(tokio::spawn(track_healed_members(cluster.clone()))));
     }
 
@@ -107,7 +112,7 @@ pub async fn replace_halted_members(cluster: &Cluster) {
 
 /// Writes and reads through each healed member, and compares their hashes. If a delayed membership
 /// change adds a member during the check, that member must also serve requests.
-async fn check_that_all_serve(cluster: &Cluster) {
+pub async fn check_that_all_serve(cluster: &Cluster) {
     let mut probed = Vec::new();
     loop {
         let mut members = cluster.endpoints();

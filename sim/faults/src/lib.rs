@@ -18,6 +18,7 @@
 mod clocks;
 pub mod controlled;
 pub mod corruption;
+pub mod data_loss;
 mod disks;
 mod freeze;
 pub mod heal;
@@ -26,6 +27,7 @@ mod network;
 pub mod ongoing;
 mod operations;
 mod partitions;
+pub mod pods;
 mod processes;
 pub mod schedule;
 
@@ -92,6 +94,8 @@ fn start<'a>(cluster: &'a Cluster, action: &'a Action) -> Effect<'a> {
         FaultKind::Clock => clocks::start(cluster, fault),
         FaultKind::Membership => Effect::steps(membership::change(cluster, action)),
         FaultKind::Operation | FaultKind::Overload => operations::start(cluster, fault),
+        FaultKind::DataLoss => data_loss::start(cluster, action),
+        FaultKind::Kubernetes => pods::start(cluster, fault),
     }
 }
 

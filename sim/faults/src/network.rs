@@ -75,8 +75,8 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
             Effect::done()
         }
         faults_of!(
-            Partition Crash Pause SlowSteps SlowDisk DiskError Corruption Clock Membership
-            Operation Overload Instance
+            Partition Crash Pause SlowSteps SlowDisk DiskError Corruption Clock Membership Operation
+            Overload Instance DataLoss Kubernetes
         ) => unreachable!("{fault:?} is of another kind"),
     }
 }

@@ -41,7 +41,7 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
         }
         faults_of!(
             Partition Network Crash Pause SlowSteps SlowDisk DiskError Corruption Clock Membership
-            Instance
+            Instance DataLoss Kubernetes
         ) => unreachable!("{fault:?} is of another kind"),
     }
 }

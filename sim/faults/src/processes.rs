@@ -51,7 +51,7 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
         }
         faults_of!(
             Partition Network SlowDisk DiskError Corruption Clock Membership Operation Overload
-            Instance
+            Instance DataLoss Kubernetes
         ) => unreachable!("{fault:?} is of another kind"),
     }
 }

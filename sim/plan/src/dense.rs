@@ -5,13 +5,12 @@
 //! fault occurs about once per election timeout, and task steps are delayed throughout. Since that
 //! explains any latency, only safety and the final recovery are checked.
 
-use crate::Plan;
 use crate::clients::{MANY_KEYS, Weights, Workload};
 use crate::fault::{Action, Fault};
 use crate::focus::Focus;
 use crate::nemesis::{self, PlanContext};
 use crate::options::{Mode, Options, Size, Thresholds};
-use crate::post_heal_check;
+use crate::{Plan, World, post_heal_check};
 use sim_machine::random::SimRng;
 
 const HEARTBEAT_MS: u64 = 25;
@@ -118,7 +117,7 @@ impl Plan {
         let mut rng = SimRng::new(self.seed, "workload/races");
         let focus = Focus::generate(self.seed);
         let has_races = matches!(focus, Focus::Leases | Focus::Locks | Focus::Users);
-        if self.fuzzes_store || self.workload.lagging || !has_races || !rng.chance(500) {
+        if self.world == World::Store || self.workload.lagging || !has_races || !rng.chance(500) {
             return false;
         }
 
@@ -167,7 +166,7 @@ impl Plan {
     pub fn store(seed: u64) -> Plan {
         let mut rng = SimRng::new(seed, "store");
         let mut plan = Plan::without_faults(seed, Mode::Safety, Size::Small);
-        plan.fuzzes_store = true;
+        plan.world = World::Store;
 
         plan.options = Options {
             // The longest timeout with which a lease may still have a TTL of one second.

@@ -415,6 +415,34 @@ pub enum Fault {
     },
     /// The target and its disk are lost. An operator removes it and adds a new member.
     ReplaceMember { target: Target, slot: usize },
+
+    // --- only in the world `majority-data-loss` ---
+    /// The target loses power, and its disk loses data.
+    LoseDisk { target: Target, loss: DiskLoss, down_ms: u64 },
+    /// The target is killed, and then started once with `--force-new-cluster`.
+    ForceNewCluster { target: Target, down_ms: u64 },
+
+    // --- only in the world `statefulset` ---
+    /// The target pod gets an empty volume, within the documented limits: one pod at a time, out of
+    /// at least three. While another pod is being replaced, that one loses its volume again.
+    ReplaceVolume { target: Target, down_ms: u64 },
+    /// Sets the number of pods. Like the chart, it scales down only if all pods are voters.
+    Scale { replicas: usize },
+    /// The API server rejects all requests.
+    ApiServerOutage { for_ms: u64 },
+}
+
+/// What is left on a disk after `lose-disk`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DiskLoss {
+    Wiped,
+    /// The copy that the last `rollback` made, if there is one.
+    Reverted,
+    /// A restore of the last backup that a client took, if there is one.
+    Restored,
+    /// Up to three files have a flipped bit, are truncated, or are deleted.
+    Damaged,
 }
 
 /// The topology of a partition. Informational only.
@@ -516,6 +544,11 @@ impl Fault {
             Fault::UpdateMember { .. } => "update-member",
             Fault::RemoveMember { .. } => "remove-member",
             Fault::ReplaceMember { .. } => "replace-member",
+            Fault::LoseDisk { .. } => "lose-disk",
+            Fault::ForceNewCluster { .. } => "force-new-cluster",
+            Fault::ReplaceVolume { .. } => "replace-volume",
+            Fault::Scale { .. } => "scale",
+            Fault::ApiServerOutage { .. } => "api-server-outage",
         }
     }
 }

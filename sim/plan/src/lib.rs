@@ -10,6 +10,7 @@ mod aimed;
 pub mod availability;
 mod bounds;
 pub mod clients;
+mod data_loss;
 mod dense;
 pub mod fault;
 mod focus;
@@ -26,5 +27,8 @@ pub mod service_faults;
 pub mod settings;
 mod short_form;
 pub mod spelling;
+mod statefulset;
+mod world;
 
-pub use plan::{DATA_LOSS_MEMBERS, Disaster, Expectation, InvalidPlan, PODS_MAX, Plan};
+pub use plan::{Disaster, Expectation, InvalidPlan, Plan};
+pub use world::{PODS_MAX, World};

@@ -278,6 +278,30 @@ pub(crate) fn generate_dense(context: &PlanContext, focus: Focus) -> Vec<Action>
     actions
 }
 
+/// Generates a few ordinary faults, for a plan whose world has faults of its own.
+pub(crate) fn generate_background(context: &PlanContext) -> Vec<Action> {
+    const CLASSES: [&str; 8] = [
+        "isolate",
+        "cut-links",
+        "kill",
+        "power-cut",
+        "crash-at-disk-operation",
+        "terminate",
+        "fsync-stall",
+        "reset-connections",
+    ];
+    let PlanContext { seed, duration_ms, .. } = *context;
+
+    let mut actions = Vec::new();
+    let mut rng = SimRng::new(seed, "nemesis/background");
+    for _ in 0..rng.below(duration_ms / 2_000) {
+        let class = class_named(rng.pick::<&str>(&CLASSES));
+        let fault = (class.generate)(&mut rng, context);
+        actions.push(Action::at(rng.below(duration_ms), fault));
+    }
+    actions
+}
+
 /// Isolates the leader for about as long as the others need to replace it. It keeps appending
 /// entries meanwhile, which its successor has to overwrite.
 fn depose_leader(rng: &mut SimRng, context: &PlanContext) -> Fault {

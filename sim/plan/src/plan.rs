@@ -13,7 +13,8 @@ use crate::nemesis::PlanContext;
 use crate::options::{HostNames, Mode, NORMAL_CLOCK_RATES, Options, Size};
 use crate::post_heal_check::{PostHealCheck, supports_large_keyspace};
 use crate::second_phase::Phase;
-use crate::{nemesis, settings, spelling};
+use crate::world::{PODS_MAX, World};
+use crate::{faults_of, nemesis, settings, spelling};
 use serde::{Deserialize, Serialize};
 use sim_machine::random::SimRng;
 use std::ops::Range;
@@ -23,10 +24,6 @@ const LARGE_PLAN_PER_MILLE: u64 = 400;
 /// The longest duration of a plan. A run that simulates ten minutes counts as stuck, and healing
 /// needs some of that time.
 pub(crate) const DURATION_MS_MAX: u64 = 480_000;
-/// The maximum number of replicas of a StatefulSet.
-pub const PODS_MAX: usize = 5;
-/// The size of a cluster in which a majority loses data.
-pub const DATA_LOSS_MEMBERS: usize = 3;
 
 /// Everything that a run depends on: seed, mode, cluster options, workload and faults. Edit it as
 /// TOML; `docs/internals/simulation-reference.md` describes the format.
@@ -34,6 +31,8 @@ pub const DATA_LOSS_MEMBERS: usize = 3;
 #[serde(default, deny_unknown_fields)]
 pub struct Plan {
     pub seed: u64,
+    #[serde(skip_serializing_if = "World::is_cluster")]
+    pub world: World,
     pub mode: Mode,
     /// Duration of the workload and fault injection, before the cluster is healed.
     pub duration_ms: u64,
@@ -58,17 +57,6 @@ pub struct Plan {
     pub second_phase: Option<Phase>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disaster: Option<Disaster>,
-    /// A majority loses data (`runner/worlds`). The run takes only the seed, the
-    /// network and the thresholds from this plan.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub majority_data_loss: bool,
-    /// The members are the pods of a StatefulSet (`runner/worlds`). The run generates its own
-    /// faults and clients.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub statefulset: bool,
-    /// The run fuzzes one member without a network (`runner/store`). It generates its own faults.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub fuzzes_store: bool,
     /// A scenario's script injects the faults. Plan files cannot set this.
     #[serde(skip)]
     pub is_scripted: bool,
@@ -88,6 +76,7 @@ impl Default for Plan {
     fn default() -> Plan {
         Plan {
             seed: 1,
+            world: World::Cluster,
             mode: Mode::Safety,
             duration_ms: 20_000,
             checks: Vec::new(),
@@ -100,9 +89,6 @@ impl Default for Plan {
             condition: None,
             second_phase: None,
             disaster: None,
-            majority_data_loss: false,
-            statefulset: false,
-            fuzzes_store: false,
             is_scripted: false,
             is_endless: false,
             spare_members: 0,
@@ -167,9 +153,9 @@ pub enum InvalidPlan {
     /// With 0 in this field, the run would never end, or would panic.
     #[error("`{0}` must be above 0")]
     Zero(&'static str),
-    /// The store fuzzer would ignore a part of the plan, or could not run it.
-    #[error("a plan with `fuzzes_store` must have {0}")]
-    UnsupportedByStoreFuzzer(&'static str),
+    /// The world would ignore a part of the plan, or could not run it.
+    #[error("a plan with this `world` must have {0}")]
+    UnsupportedByWorld(&'static str),
     /// The disaster's survivor is not an initial member.
     #[error("`survivor` must be below `members`")]
     NoSurvivor,
@@ -210,9 +196,6 @@ pub struct Disaster {
     pub returning_members: usize,
     /// The power fails before the survivor restarts without `--force-new-cluster`.
     pub power_cut: bool,
-    /// At the end, a backup is restored on this many of three new members. 0 skips that step.
-    #[serde(default)]
-    pub restored: usize,
 }
 
 impl Disaster {
@@ -243,7 +226,6 @@ impl Disaster {
             returning_members: rng.below(3) as usize,
             power_cut: rng.chance(500),
             shrinks: rng.chance(500),
-            restored: rng.weighted(&[4, 3, 1]),
         })
     }
 }
@@ -399,53 +381,42 @@ impl Plan {
                 let can_move = options.host_names.is_none() && self.disaster.is_none();
                 can_lose_one && accepts_all_writes && can_move
             }
+            Rejoin => self.world == World::MajorityDataLoss,
+            LostVolumes => self.world == World::StatefulSet,
         }
     }
 
-    /// The plan of a run in which a majority loses data. It has no actions, because the runner's
-    /// `majority_data_loss` module takes over the run and derives its own faults from the seed.
-    pub fn majority_data_loss(seed: u64) -> Plan {
-        let mut plan = Plan::generate(seed, Some(Mode::Safety));
-        // Like the post-heal scripts, that module needs the production timeouts.
-        plan.options.thresholds.short_timeouts = false;
-        plan.options.set_members(DATA_LOSS_MEMBERS);
-        Plan {
-            majority_data_loss: true,
-            checks: Vec::new(),
-            actions: Vec::new(),
-            second_phase: None,
-            disaster: None,
-            ..plan
-        }
-    }
-
-    /// The plan of a run in which the pods of a StatefulSet change the membership by themselves.
-    pub fn statefulset(seed: u64) -> Plan {
-        let mut rng = SimRng::new(seed, "statefulset");
-        let mut plan = Plan::without_faults(seed, Mode::Safety, Size::Small);
-        plan.statefulset = true;
-        // A pod tries to join once per second, and the leader polls the replica count every three
-        // seconds.
-        plan.duration_ms = 20_000;
-
-        let generated = plan.options;
-        plan.options = Options {
+    /// A plan without faults for a world other than the usual cluster. It has a light load, and
+    /// production settings except for those of the disks and checkpoints.
+    pub(crate) fn of_world(seed: u64, world: World, members: usize) -> Plan {
+        let generated = Plan::without_faults(seed, Mode::Safety, Size::Small);
+        let options = Options {
             election_ms: 500,
-            wal_segment_bytes: generated.wal_segment_bytes,
-            checkpoint_entries: rng.log_between(5, 200),
-            checkpoints: generated.checkpoints,
-            disks: generated.disks,
-            host_names: HostNames::generate(seed, Mode::Safety, 500, plan.duration_ms),
-            flags: [("statefulset".into(), "true".into())].into(),
-            ..Options::production(*rng.pick(&[1, 3, 3, 3, 5]))
+            wal_segment_bytes: generated.options.wal_segment_bytes,
+            checkpoint_entries: SimRng::new(seed, "world").log_between(5, 200),
+            checkpoints: generated.options.checkpoints,
+            disks: generated.options.disks,
+            ..Options::production(members)
         };
-        plan
+        let workload = Workload {
+            clients: 2,
+            operations: 150,
+            keys: generated.workload.keys.min(40),
+            timeout_ms: 500,
+            weights: generated.workload.weights,
+            ..Workload::default()
+        };
+        Plan { seed, world, options, workload, ..Plan::default() }
     }
 
-    /// Whether the plan's actions list the run's faults. If not, the plan cannot be shrunk and the
-    /// run has no timeline.
-    pub fn lists_faults(&self) -> bool {
-        !self.majority_data_loss && !self.statefulset && !self.fuzzes_store
+    /// Adds ordinary faults to the actions of such a plan, and sorts them.
+    pub(crate) fn add_background_faults(&mut self) {
+        let Plan { seed, mode, duration_ms, .. } = *self;
+        let options = &Options { members: self.slots(), ..self.options.clone() };
+        let context =
+            PlanContext { seed, mode, size: Size::Small, duration_ms, is_dense: false, options };
+        self.actions.extend(nemesis::generate_background(&context));
+        self.actions.sort_by_key(|action| action.at_ms);
     }
 
     /// The plan of a nearly idle cluster: three members, five simulated minutes, one operation a
@@ -468,10 +439,8 @@ impl Plan {
     /// The maximum number of members: the initial members, and those that an action adds.
     pub fn slots(&self) -> usize {
         let mut slots = self.options.members + self.spare_members;
-        if self.statefulset {
+        if self.world == World::StatefulSet {
             slots = slots.max(PODS_MAX);
-        } else if self.majority_data_loss {
-            slots = slots.max(DATA_LOSS_MEMBERS);
         }
         if self.condition.as_ref().is_some_and(|it| it.change == Some(MembershipChange::Add)) {
             slots += 1;
@@ -558,9 +527,7 @@ impl Plan {
 
         plan.validate_numbers()?;
         plan.validate_options()?;
-        if plan.fuzzes_store {
-            plan.validate_for_store()?;
-        }
+        plan.validate_for_world()?;
         if let Some(condition) = &plan.condition {
             plan.validate_for_condition(condition)?;
         }
@@ -612,21 +579,32 @@ impl Plan {
         Ok(())
     }
 
-    /// Rejects what the store fuzzer would silently ignore, or can't do.
-    fn validate_for_store(&self) -> Result<(), InvalidPlan> {
-        let rules = [
-            (self.all_actions().next().is_none(), "no actions"),
-            (self.options.members == 1, "one member"),
-            (!self.workload.users, "no users"),
-            (self.workload.operations > 0, "some `operations`"),
-            (self.duration_ms >= 100, "a `duration_ms` of at least 100"),
+    /// Rejects what the plan's world would silently ignore, or can't do.
+    fn validate_for_world(&self) -> Result<(), InvalidPlan> {
+        let Plan { options, workload, .. } = self;
+        let rules: &[(bool, &str)] = match self.world {
+            World::Cluster => return Ok(()),
+            World::MajorityDataLoss => &[(self.second_phase.is_none(), "no `second_phase`")],
+            World::StatefulSet => &[
+                (options.members <= PODS_MAX, "at most five members"),
+                (options.flags.contains_key("statefulset"), "the flag `statefulset`"),
+            ],
+            World::Store => &[
+                (self.all_actions().next().is_none(), "no actions"),
+                (options.members == 1, "one member"),
+                (workload.operations > 0, "some `operations`"),
+                (self.duration_ms >= 100, "a `duration_ms` of at least 100"),
+            ],
+        };
+        let common = [
+            (!workload.users, "no users"),
+            (!self.changes_members() && self.disaster.is_none(), "no changes by an operator"),
         ];
-        for (holds, rule) in rules {
-            if !holds {
-                return Err(InvalidPlan::UnsupportedByStoreFuzzer(rule));
-            }
+
+        match rules.iter().chain(&common).find(|(holds, _)| !holds) {
+            Some((_, rule)) => Err(InvalidPlan::UnsupportedByWorld(rule)),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Rejects a plan that has faults besides its condition, or would not exercise the availability
@@ -649,8 +627,14 @@ impl Plan {
     }
 
     /// The rule that a field of this fault breaks, if any.
-    pub(crate) fn violated_rule(fault: &Fault) -> Option<&'static str> {
+    pub(crate) fn violated_rule(&self, fault: &Fault) -> Option<&'static str> {
         match fault {
+            faults_of!(DataLoss) if self.world != World::MajorityDataLoss => {
+                Some("`world` must be `majority-data-loss`")
+            }
+            faults_of!(Kubernetes) if self.world != World::StatefulSet => {
+                Some("`world` must be `statefulset`")
+            }
             Fault::ClockRate { per_mille: 0, .. }
             | Fault::StaleLeader { per_mille: 0, .. }
             | Fault::LateResponses { per_mille: 0, .. } => Some("`per_mille` must be above 0"),
@@ -681,7 +665,7 @@ impl Plan {
             if after.is_none() && targets_trigger(fault) {
                 return Err(InvalidPlan::MissingTrigger(*at_ms));
             }
-            if let Some(rule) = Plan::violated_rule(fault) {
+            if let Some(rule) = self.violated_rule(fault) {
                 return Err(InvalidPlan::ImpossibleFault { at_ms: *at_ms, rule });
             }
             match fault {
@@ -857,22 +841,13 @@ mod tests {
         }
         let loss = vec![Action::at(9, Fault::Loss { links: vec![], per_mille: 10, for_ms: 1 })];
 
-        use InvalidPlan::{UnsupportedByStoreFuzzer, Zero};
+        use InvalidPlan::{UnsupportedByWorld, Zero};
         assert_eq!(read(|_| {}), Ok(Plan::store(7)));
-        assert_eq!(read(|plan| plan.actions = loss), Err(UnsupportedByStoreFuzzer("no actions")));
-        assert_eq!(
-            read(|plan| plan.options.members = 3),
-            Err(UnsupportedByStoreFuzzer("one member"))
-        );
-        assert_eq!(
-            read(|plan| plan.workload.users = true),
-            Err(UnsupportedByStoreFuzzer("no users"))
-        );
-        assert!(matches!(
-            read(|plan| plan.workload.operations = 0),
-            Err(UnsupportedByStoreFuzzer(_))
-        ));
-        assert!(matches!(read(|plan| plan.duration_ms = 50), Err(UnsupportedByStoreFuzzer(_))));
+        assert_eq!(read(|plan| plan.actions = loss), Err(UnsupportedByWorld("no actions")));
+        assert_eq!(read(|plan| plan.options.members = 3), Err(UnsupportedByWorld("one member")));
+        assert_eq!(read(|plan| plan.workload.users = true), Err(UnsupportedByWorld("no users")));
+        assert!(matches!(read(|plan| plan.workload.operations = 0), Err(UnsupportedByWorld(_))));
+        assert!(matches!(read(|plan| plan.duration_ms = 50), Err(UnsupportedByWorld(_))));
         assert_eq!(read(|plan| plan.options.thresholds.spread = 0), Err(Zero("spread")));
     }
 

@@ -17,6 +17,8 @@ pub enum PostHealCheck {
     LargeKeyspace,
     CatchUp,
     Copies,
+    Rejoin,
+    LostVolumes,
 }
 
 /// Per-mille probability that an eligible small plan runs each check.
@@ -44,6 +46,8 @@ impl PostHealCheck {
             LargeKeyspace => "large-keyspace",
             CatchUp => "catch-up",
             Copies => "copies",
+            Rejoin => "rejoin",
+            LostVolumes => "lost-volumes",
         }
     }
 
@@ -57,6 +61,8 @@ impl PostHealCheck {
             LargeKeyspace => "20,000 keys are written, read and deleted",
             CatchUp => "a follower misses many writes, and the leader dies as it returns",
             Copies => "a clone of a member starts, or the old directory of a moved member",
+            Rejoin => "the members that were not restored are wiped, and join those that were",
+            LostVolumes => "all pods but one lose their volumes",
         }
     }
 }

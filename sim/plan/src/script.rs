@@ -103,7 +103,7 @@ impl Plan {
                 Some("members detect this corruption only with --corrupt-check-time=1s")
             }
             _ if describe::targets_trigger(fault) => Some("use `wait_for` instead of a trigger"),
-            _ => Plan::violated_rule(fault),
+            _ => self.violated_rule(fault),
         };
         rule.map_or(Ok(()), |rule| Err(InvalidScript::BrokenRule(rule)))
     }

@@ -35,7 +35,7 @@ pub fn examine(outage: &Outage) -> Examination {
 
 /// Runs the plan's clients and faults, and fetches the recordings at both `examined_at_ms`.
 async fn simulate(Outage { plan, examined_at_ms, .. }: Outage) -> Examination {
-    let ids = cluster::ids(&plan.options);
+    let ids = cluster::ids(&plan);
     let event_log = SharedEventLog::new(&plan, ids, /* keep_trace */ false);
     let (cluster, _stops) = Cluster::start(&plan, &event_log);
     cluster.run_state().phase_end = plan.duration_ms * MILLISECOND;

@@ -12,6 +12,7 @@ use sim_cluster::probes::{bounds, durable_images, logs};
 use sim_faults::{heal, schedule};
 use sim_machine::random::SimRng;
 use sim_machine::time::MILLISECOND;
+use sim_plan::World;
 use sim_plan::fault::Action;
 use sim_plan::second_phase::Phase;
 use sim_scenario::Cluster;
@@ -25,6 +26,13 @@ pub(crate) async fn run(cluster: Cluster) {
     let operator = plan.workload.diagnose_at_ms.map(diagnose);
 
     let first_actions = plan.first_actions();
+    if plan.world == World::MajorityDataLoss {
+        // The branches may disagree on the members, so the clients call all of them.
+        sim.run_state().healed_members = Vec::from_iter(0..plan.options.members);
+        run_phase(&cluster, plan.duration_ms, &first_actions, 0).await;
+        return scripts::run_after_data_loss(&cluster).await;
+    }
+
     run_phase(&cluster, plan.duration_ms, &first_actions, 0).await;
     heal::heal(sim).await;
 

@@ -32,7 +32,7 @@ pub fn run(plan: &Plan, keep_trace: bool, script: &Script<'_>) -> Outcome {
     // Keep the event log outside of the runtime, so that its trace survives a server's panic.
     let kept = OnceCell::new();
     let simulation = async {
-        let event_log = SharedEventLog::new(plan, ids(&plan.options), keep_trace);
+        let event_log = SharedEventLog::new(plan, ids(plan), keep_trace);
         simulate(plan, kept.get_or_init(|| event_log), script).await
     };
 

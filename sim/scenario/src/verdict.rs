@@ -7,7 +7,7 @@ use sim_check::outcome::Outcome;
 use sim_cluster::event_log::{EventLog, SharedEventLog, record};
 use sim_cluster::members::cluster::Cluster;
 use sim_machine::time::{MILLISECOND, SECOND};
-use sim_plan::Plan;
+use sim_plan::{Plan, World};
 
 /// Collects the result of a run: its violation, if any, its trace and its statistics.
 pub(crate) fn outcome(cluster: &Cluster) -> Outcome {
@@ -30,7 +30,11 @@ pub(crate) fn outcome(cluster: &Cluster) -> Outcome {
     });
 
     let mut totals = event_log.totals.clone();
-    totals.clusters.insert(plan.options.members, 1);
+    match plan.world {
+        World::MajorityDataLoss => totals.majority_data_loss_runs = 1,
+        World::StatefulSet => totals.statefulset_runs = 1,
+        World::Cluster | World::Store => _ = totals.clusters.insert(plan.options.members, 1),
+    }
     totals.simulated_ms = cluster.event_log().now() / MILLISECOND;
     totals.operations = calls.len() as u64;
     totals.acknowledged = acknowledged.count() as u64;

@@ -78,6 +78,26 @@ pub fn check_responses(
     coverage: &mut Coverage,
 ) -> Result<(), Violation> {
     order::check(&history.calls, coverage)?;
+    check_against_log(history, conditions, coverage).map(drop)
+}
+
+/// Checks the responses, checkpoints and backups of one branch of a forked history. Calls on a
+/// branch have no real-time order, because a majority may have gone back to an earlier state.
+pub(crate) fn check_branch(
+    history: &History,
+    conditions: &Conditions,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    let model = check_against_log(history, conditions, coverage)?;
+    history.images.iter().try_for_each(|image| images::check(&model, image, coverage))
+}
+
+/// Compares each response and watch event with the model of the log, and returns that model.
+fn check_against_log(
+    history: &History,
+    conditions: &Conditions,
+    coverage: &mut Coverage,
+) -> Result<Model, Violation> {
     headers::check(history)?;
     let model = replay(history)?;
 
@@ -85,7 +105,10 @@ pub fn check_responses(
     for call in in_order_of_return(history) {
         checker.check_outcome(call, coverage)?;
     }
-    history.streams.iter().try_for_each(|stream| watch::check_responses(&model, stream, coverage))
+    for stream in &history.streams {
+        watch::check_responses(&model, stream, coverage)?;
+    }
+    Ok(model)
 }
 
 /// The call that returned first gets the first log entry that matches it.

@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn added_member_serves_only_after_it_has_applied_its_addition() {
         let mut cluster = Fixture::healthy();
-        let configuration = Configuration { voters: 0b111, learners: 0b1000, removed: 0 };
+        let configuration = Configuration { voters: 0b111, learners: 0b1000, ..Default::default() };
         let fact = Fact::Members { index: 9, configuration };
         let number = cluster.call(3, requests::get("a"));
         let outcome = Ok(Response::Range(Default::default()));

@@ -1,8 +1,8 @@
 //! Checks that data which is readable on some disk after a majority has lost data is still on some
 //! disk after the repairs.
 //!
-//! Each value is random, so the check searches the raw bytes of all files for it, and uses no code
-//! of the server.
+//! One client writes random values, so the check searches the raw bytes of all files for them, and
+//! uses no code of the server.
 
 use crate::checker::{Checked, Checker, Run};
 use crate::guarantee::Guarantee;
@@ -13,6 +13,9 @@ use crate::observation::samples::File;
 use crate::view::View;
 use detcd_env::recorder::{Event, Integrity};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The prefix of the keys whose values are random.
+pub const KEPT_PREFIX: &str = "kept/";
 
 #[derive(Default)]
 pub(super) struct KeptData {
@@ -30,7 +33,8 @@ impl Checker for KeptData {
         match *observation {
             Observation::FilesAfterLoss(disks) => {
                 let puts = Puts::acknowledged(run.view);
-                self.readable = disks.iter().map(|files| puts.committed_in(files)).collect();
+                let readable = disks.iter().map(|files| puts.committed_in(files)).collect();
+                *self = KeptData { readable, ..KeptData::default() };
             }
             Observation::Reported {
                 member,
@@ -77,6 +81,7 @@ impl Puts<'_> {
         let mut puts = BTreeMap::new();
         for (number, call) in view.history.calls.iter().enumerate() {
             if let Request::Put(put) = &call.request
+                && put.key.starts_with(KEPT_PREFIX.as_bytes())
                 && let Some(word) = put.value.get(8..16)
                 && call.response().is_some()
             {
@@ -111,13 +116,14 @@ mod tests {
     use crate::checkers::fixture::Fixture;
     use crate::history::calls::Response;
     use crate::history::{Call, requests};
-    use sim_plan::Plan;
+    use sim_plan::{Plan, World};
 
     #[test]
     fn readable_put_must_stay_on_some_disk_unless_an_ordinary_snapshot_replaces_it() {
         const VALUE: &str = "0123456789abcdef";
-        let mut cluster = Fixture::stopped(Plan { majority_data_loss: true, ..Plan::default() });
-        let request = requests::put("a", VALUE.into());
+        let mut cluster =
+            Fixture::stopped(Plan { world: World::MajorityDataLoss, ..Plan::default() });
+        let request = requests::put("kept/a", VALUE.into());
         let outcome = Some(Ok(Response::Put(Default::default())));
         cluster.accepts(Observation::Called(Call {
             context: Default::default(),

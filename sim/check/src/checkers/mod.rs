@@ -9,6 +9,7 @@ mod exits;
 mod failures;
 #[cfg(test)]
 mod fixture;
+mod forks;
 mod images;
 mod joining;
 mod kept_data;
@@ -31,6 +32,7 @@ mod unexplained;
 mod upgrade;
 mod values;
 
+pub use kept_data::KEPT_PREFIX;
 pub use repair_deadline::DETECTION_TIME_MAX;
 pub use upgrade::TOO_OLD_VERSION;
 
@@ -42,10 +44,13 @@ use crate::scope::Scope;
 const PLANS: Scope = Scope::of(&[Plan]);
 /// Clusters whose requests all come from the simulator's own clients and scripts.
 const KNOWN_CLIENTS: Scope = Scope::of(&[Plan, Scenario]);
-/// Those, and clusters with a user's clients, whose requests no checker can predict.
-const ANY_CLIENTS: Scope = Scope::of(&[Plan, Scenario, Application, Served]);
+/// Clusters whose faults stay within what Raft tolerates, whoever their clients are.
+const ANY_CLIENTS: Scope = Scope::of(&[Plan, Scenario, Application, Served, StatefulSet]);
+/// Those, and the store fuzzer.
+const ONE_LOG: Scope = Scope::of(&[Plan, Scenario, Application, Served, StatefulSet, Store]);
 /// Runs whose history has every request.
 const MODELED: Scope = Scope::of(&[Plan, Scenario, Store]);
+const FORKED: Scope = Scope::of(&[MajorityDataLoss]);
 const EVERYWHERE: Scope =
     Scope::of(&[Plan, Scenario, Application, Served, Store, StatefulSet, MajorityDataLoss]);
 
@@ -56,14 +61,14 @@ pub(crate) const TABLE: &[Row] = &[
     // A script may also assert any other guarantee.
     row::<assertions::Assertions>(EVERYWHERE, &[Assertion, NoPanic]),
 
-    row::<unexplained::Unexplained>(ANY_CLIENTS.while_recording(), &[NoSpuriousRepair]),
+    row::<unexplained::Unexplained>(ONE_LOG.while_recording(), &[NoSpuriousRepair]),
     row::<unexplained::Unexplained>(KNOWN_CLIENTS.while_recording(), &[
         StableLeadership, NoSpuriousAlarm,
     ]),
-    row::<raft::Raft>(ANY_CLIENTS, &[
+    row::<raft::Raft>(ONE_LOG, &[
         ElectionSafety, MonotonicState, LogMatching, StateMachineSafety, CommittedIsDurable,
     ]),
-    row::<raft::Raft>(KNOWN_CLIENTS, &[MembershipSafety]),
+    row::<raft::Raft>(Scope::of(&[Plan, Scenario, StatefulSet]), &[MembershipSafety]),
     row::<exits::Exits>(ANY_CLIENTS, &[CleanExit, NoSpuriousExit]),
     row::<values::Values>(ANY_CLIENTS, &[ValuesReachable]),
 
@@ -72,7 +77,9 @@ pub(crate) const TABLE: &[Row] = &[
     row::<containment::Containment>(KNOWN_CLIENTS, &[CorruptionContained]),
     row::<images::Images>(MODELED, &[CheckpointIsExact]),
     row::<joining::Joining>(KNOWN_CLIENTS, &[Authorized, MembershipSafety]),
-    row::<liveness::Liveness>(KNOWN_CLIENTS, &[Liveness]),
+    row::<liveness::Liveness>(Scope::of(&[Plan, Scenario, StatefulSet, MajorityDataLoss]), &[
+        Liveness,
+    ]),
     row::<logs::Logs>(KNOWN_CLIENTS, &[Observable]),
     row::<metrics::Metrics>(KNOWN_CLIENTS, &[Observable]),
     row::<pages::Pages>(KNOWN_CLIENTS, &[Observable]),
@@ -86,19 +93,23 @@ pub(crate) const TABLE: &[Row] = &[
     row::<transfers::Transfers>(KNOWN_CLIENTS, &[StableLeadership]),
     row::<upgrade::Upgrade>(KNOWN_CLIENTS, &[SafeUpgrade]),
 
-    row::<kept_data::KeptData>(Scope::of(&[MajorityDataLoss]), &[RepairKeepsData]),
-    row::<exits::Exits>(Scope::of(&[StatefulSet]), &[NoSpuriousExit]),
-    row::<pods::Pods>(Scope::of(&[StatefulSet]), &[
-        OneCluster, MembershipSafety, ElectionSafety, StateMachineSafety,
+    row::<pods::Pods>(Scope::of(&[StatefulSet]), &[OneCluster, MembershipSafety]),
+    row::<exits::Exits>(FORKED, &[CleanExit]),
+    row::<kept_data::KeptData>(FORKED, &[RepairKeepsData]),
+    row::<forks::Forks>(FORKED, &[
+        ForksStayApart, FreshRevisions, LogMatching, StateMachineSafety, ApiModel, Unique, Reliable,
+        Bookmarkable, PrevKv, BackupIsExact, CheckpointIsExact,
     ]),
 
     row::<model::Model>(MODELED, &[
         Linearizability, ApiModel, Authorized, NoSpuriousDenial, RejectedIsNotApplied,
         ReplicasAgree, MembershipSafety, NoSpuriousAlarm, Unique, Resumable, Reliable, Bookmarkable,
-        PrevKv, TimelyEvents, NoEarlyExpiry, TimelyExpiry, LockFencing, MutualExclusion,
-        BackupIsExact, CheckpointIsExact, ArchiveIsExact,
+        PrevKv, NoEarlyExpiry, TimelyExpiry, LockFencing, MutualExclusion, BackupIsExact,
+        CheckpointIsExact, ArchiveIsExact,
     ]),
-    row::<responses::Responses>(Scope::of(&[Served]), &[
+    // The store fuzzer records no causes, so nothing there is known to be due.
+    row::<model::Model>(KNOWN_CLIENTS, &[TimelyEvents]),
+    row::<responses::Responses>(Scope::of(&[Served, StatefulSet]), &[
         Linearizability, ApiModel, Authorized, NoSpuriousDenial, ReplicasAgree, Unique, Reliable,
         Bookmarkable, PrevKv,
     ]),

@@ -227,7 +227,7 @@ impl Raft {
         index: u64,
         new: Configuration,
     ) -> Verdict {
-        if new.removed & (new.voters | new.learners) != 0 {
+        if new.removed & !new.reused & (new.voters | new.learners) != 0 {
             let text = format!("entry {index} re-adds a removed member: {new:x?}");
             return fail(Guarantee::MembershipSafety, text);
         }
@@ -250,8 +250,11 @@ impl Raft {
         let Some((before, old)) = log.configurations.range(..index).next_back() else {
             return Ok(());
         };
-        for promoted in each(old.learners & new.voters) {
-            self.check_promotion(promoted, index)?;
+        // By the time of a later report, the slot may hold another member.
+        if !log.configurations.contains_key(&index) {
+            for promoted in each(old.learners & new.voters) {
+                self.check_promotion(promoted, index)?;
+            }
         }
 
         // A member that installed a snapshot reports several changes as one, so the single-voter

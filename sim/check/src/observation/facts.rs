@@ -93,7 +93,10 @@ pub enum Fact {
 pub struct Configuration {
     pub voters: MemberSet,
     pub learners: MemberSet,
+    /// The slots of removed members.
     pub removed: MemberSet,
+    /// Those of them that hold a member with another ID now, as a pod does that has rejoined.
+    pub reused: MemberSet,
 }
 
 /// The state of one log index on a disk.

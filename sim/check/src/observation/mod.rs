@@ -19,6 +19,7 @@ use detcd_proto::mvccpb::KeyValue;
 use detcd_proto::raftpb;
 use samples::{Backlog, ColdValue, File, Load, LoadLimits, Logs, StatusPage};
 use sim_machine::time::Nanos;
+use sim_plan::fault::DiskLoss;
 use sim_plan::options::Options;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,7 +45,7 @@ pub enum Observation<'a> {
     // --- processes ---
     /// A process has started, with a build of this feature version.
     Started { member: usize, feature_version: u32, options: &'a Options },
-    /// The server of a pod has started with these IDs.
+    /// The server has started with these IDs.
     Identified { member: usize, cluster_id: u64, member_id: u64 },
     /// A process has exited by itself after `reason`, and `message` is the error that it printed.
     Exited { member: usize, code: u8, message: &'a str, kind: ExitKind, reason: &'a str },
@@ -77,8 +78,16 @@ pub enum Observation<'a> {
     SnapshotWithheld { member: usize, requested_at: Nanos, files: &'a [u64], is_pending: bool },
 
     // --- faults ---
-    /// A pod has lost the volume of this member.
-    VolumeLost { member_id: u64 },
+    /// A fault has copied a member's disk, in order to revert it later.
+    DiskCopied { member: usize },
+    /// A fault has destroyed data on the disk of a member that is down.
+    DiskLost { member: usize, loss: DiskLoss },
+    /// A client has kept the last backup in the history, for faults to restore.
+    BackupKept,
+    /// A member is about to start with `--force-new-cluster`.
+    Forcing,
+    /// Such a start, which began at `since`, was accepted.
+    Forced { member: usize, since: Nanos },
     /// A cause affects `members` until it has `CauseEnded`.
     CauseBegan { cause: Cause, members: MemberSet },
     /// A cause no longer affects `members`.

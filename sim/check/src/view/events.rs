@@ -7,6 +7,7 @@ use crate::history::Peer;
 use crate::member_set::has;
 use crate::observation::{Configuration, Fact};
 use detcd_env::recorder::{Event, Integrity, RoleName, Transfer};
+use sim_plan::World;
 
 /// The members in `Event::MembersChanged`: ID, whether it is a voter, and its peer URLs.
 type ReportedMembers = [(u64, bool, String)];
@@ -25,17 +26,28 @@ impl View {
         for slot in removed.iter().filter_map(|id| self.ids.get(id)) {
             configuration.removed |= 1 << slot;
         }
+        for (id, _, urls) in members.iter().filter(|(id, ..)| !removed.contains(id)) {
+            configuration.reused |= self.slot_of(*id, urls).map_or(0, |slot| 1 << slot);
+        }
+        configuration.reused &= configuration.removed;
         configuration
     }
 
-    /// The slot of a member. A new one is known by its URL: slot 2 has `http://10.0.0.3:2380`. An
-    /// application may add a member that has no slot.
+    /// The slot of a member. A new one is known by its URL: slot 2 has `http://10.0.0.3:2380`, or
+    /// as a pod `http://m-2.pods:2380`. An application may add a member that has no slot.
     fn slot_of(&self, id: u64, urls: &str) -> Option<usize> {
         if let Some(slot) = self.ids.get(&id) {
             return Some(*slot);
         }
-        let host = urls.strip_prefix("http://10.0.0.")?.strip_suffix(":2380")?;
-        host.parse::<usize>().ok()?.checked_sub(1).filter(|slot| *slot < self.members.len())
+        let host = urls.strip_prefix("http://")?.strip_suffix(":2380")?;
+        let slot = match self.plan.world {
+            World::Store => 0,
+            World::StatefulSet => host.strip_prefix("m-")?.strip_suffix(".pods")?.parse().ok()?,
+            World::Cluster | World::MajorityDataLoss => {
+                host.strip_prefix("10.0.0.")?.parse::<usize>().ok()?.checked_sub(1)?
+            }
+        };
+        (slot < self.members.len()).then_some(slot)
     }
 
     /// Whether a member that has just become a candidate was asked to by its leader. The request
@@ -123,6 +135,7 @@ impl View {
     /// Records what a starting member has found on its disk.
     fn record_recovery(&mut self, member: usize, event: &Event) -> Vec<Fact> {
         let Event::Recovered {
+            member: id,
             term,
             vote,
             last_index,
@@ -147,9 +160,10 @@ impl View {
         self.ledger.end(Cause::Down, 1 << member);
 
         // A member may restart with less than it had reported as durable only if the simulator has
-        // damaged its disk, and the member has noticed the loss.
+        // damaged its disk, and the member has noticed the loss. A pod with a new ID begins anew.
         let mut facts = Vec::new();
-        if is_recovering && has(self.condition().damaged, member) {
+        let has_new_id = self.own_ids.insert(member, id).is_some_and(|former| former != id);
+        if has_new_id || is_recovering && has(self.condition().damaged, member) {
             facts.push(Fact::Damaged);
         }
         facts.push(Fact::Recovered { term, vote, last_index, commit });

@@ -51,6 +51,8 @@ pub struct View {
     pub corruption: Vec<Corruption>,
     /// The slot of each member ID.
     pub ids: BTreeMap<u64, usize>,
+    /// The ID with which each member has last started.
+    own_ids: BTreeMap<usize, u64>,
     /// The addresses of each member in the newest configuration.
     pub urls: BTreeMap<usize, Vec<String>>,
     /// The log index of the configuration that `urls` comes from.
@@ -92,6 +94,7 @@ impl View {
             members: vec![MemberView::default(); plan.slots_with_disaster()],
             corruption: vec![Corruption::default(); plan.slots_with_disaster()],
             ids,
+            own_ids: BTreeMap::new(),
             urls: BTreeMap::new(),
             urls_at: 0,
             leaders: [None, None],
@@ -134,12 +137,13 @@ impl View {
     }
 
     pub fn is_removed(&self, member: usize) -> bool {
-        self.log.configuration().is_some_and(|configuration| has(configuration.removed, member))
+        self.log.configuration().is_some_and(|it| has(it.removed & !it.reused, member))
     }
 
     /// The ID of a member, once it is known.
     pub fn id_of(&self, member: usize) -> Option<u64> {
-        self.ids.iter().find(|(_, slot)| **slot == member).map(|(id, _)| *id)
+        let listed = || self.ids.iter().find(|(_, slot)| **slot == member).map(|(id, _)| id);
+        self.own_ids.get(&member).or_else(listed).copied()
     }
 
     /// The feature version of each current member that has ever started.
@@ -189,6 +193,7 @@ impl View {
                 return vec![(member, Fact::Started)];
             }
             Observation::Gone { member } => self.record_exit(member),
+            Observation::DiskLost { member, .. } => return vec![(member, Fact::Damaged)],
             Observation::Retired { member, is_retired } => {
                 self.members[member].is_retired = is_retired;
             }
@@ -268,6 +273,10 @@ impl View {
     /// has applied them.
     pub(crate) fn end_history(&mut self) {
         self.phase = Phase::AfterHistory;
+        // Forked histories reuse indexes, so these entries would explain a trace wrongly.
+        if self.kind == RunKind::MajorityDataLoss {
+            self.history.entries.clear();
+        }
         while let Some((_, last)) = self.history.entries.last_key_value()
             && last.revision.is_none()
             && last.request.is_none()
@@ -291,6 +300,7 @@ impl View {
         let voters: MemberSet = ids.values().map(|slot| 1 << slot).sum();
         self.log = ReportedLog::restored(ids.len() as u64, voters);
         self.ids = ids;
+        self.own_ids.clear();
         self.phase = Phase::Recording;
 
         // Log indexes start again, so records keyed by the old ones would hide new reports.

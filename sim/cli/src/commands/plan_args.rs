@@ -76,7 +76,7 @@ mod tests {
             for seed in 0..60 {
                 let plan = plans.generate(seed);
 
-                assert!(plan.options.members == members && plan.lists_faults(), "{plan:?}");
+                assert!(plan.options.members == members && plan.world.is_cluster(), "{plan:?}");
                 assert_eq!(Plan::from_toml(&plan.to_toml()), Ok(plan));
             }
         }

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use detcd_timeline::PAGE_FILE;
 use sim_check::outcome::Outcome;
+use sim_plan::World;
 use sim_report::trace_options::TraceOptions;
 use std::path::{Path, PathBuf};
 
@@ -88,7 +89,7 @@ fn show(
     page: Option<&str>,
     options: &TraceOptions,
 ) -> Result<()> {
-    if !incident.plan.lists_faults() {
+    if incident.plan.world == World::Store {
         options.print_trace(outcome);
         println!(
             "\nThis mode generates faults at run time, so the run has a trace but no timeline."

@@ -83,7 +83,7 @@ fn kind(args: &ServeArgs) -> Result<Kind> {
     };
 
     let plan = Incident::read(name)?.plan;
-    ensure!(plan.lists_faults(), "{name} generates its faults at run time, and cannot be served");
+    ensure!(plan.world.is_cluster(), "{name} has a `world` that cannot be served");
     Ok(Kind::Plan(plan.to_toml()))
 }
 

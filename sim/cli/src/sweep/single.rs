@@ -2,6 +2,7 @@
 
 use super::plans::Plans;
 use sim_check::outcome::{Outcome, Totals};
+use sim_plan::World;
 
 /// The end of the output of `cargo sim run --seed`: the verdict, totals and related commands.
 pub(crate) fn describe(outcome: &Outcome, plans: Plans) -> String {
@@ -12,7 +13,7 @@ pub(crate) fn describe(outcome: &Outcome, plans: Plans) -> String {
     text += &format!("{faults} faults, {elections} elections\n");
     text += &format!("trace: {} lines, hash {:016x}\n", outcome.trace_lines, outcome.trace_hash);
 
-    if plan.lists_faults() {
+    if plan.world != World::Store {
         let program = crate::incident::program();
         let arguments = format!("--seed {}{}", plan.seed, plans.arguments());
         text += &format!("view timeline: {program} replay {arguments}\n");

@@ -142,6 +142,10 @@ pub(super) fn complete(cluster: &Cluster, context: &mut Context) {
     if !view.up || view.loaded_at >= context.called_at {
         context.window.local = 0;
     }
+    // A pod may have rejoined with another ID during the call.
+    if context.member_id != cluster.event_log().view().id_of(context.member) {
+        context.member_id = None;
+    }
 
     // Token age is indeterminate if wall clocks jump.
     if context.token.is_none()

@@ -10,6 +10,7 @@ use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use sim_check::history::Context;
 use sim_check::history::calls::{Request, Response};
 use sim_check::history::requests;
+use sim_check::observation::Observation;
 use sim_machine::random::SimRng;
 use sim_machine::timer;
 use std::time::Duration;
@@ -38,11 +39,18 @@ pub(crate) async fn run(mut caller: Caller) {
 
         let member = *schedule.pick(&caller.cluster.endpoints());
         let called_at = caller.event_log().now();
+        let boots = caller.cluster.boots(member);
         let Ok(file) = save(&mut caller, member).await else { continue };
 
         caller.event_log().reach("backup taken");
-        let image = images::of_backup(file).await;
+        let image = images::of_backup(file.clone()).await;
         images::record(caller.event_log(), member, called_at, image);
+
+        // After a restart, it is unknown which process, and so which history, the backup is from.
+        if caller.cluster.boots(member) == boots {
+            caller.cluster.run_state().backup = Some(file);
+            caller.event_log().observe(Observation::BackupKept);
+        }
     }
 }
 

@@ -253,7 +253,7 @@ impl Operator {
             }
             faults_of!(
                 Partition Network Crash Pause SlowSteps SlowDisk DiskError Corruption Clock
-                Operation Overload Instance
+                Operation Overload Instance DataLoss Kubernetes
             ) => unreachable!("{fault:?} is of another kind"),
         }
     }

@@ -15,6 +15,7 @@ pub mod membership;
 pub mod metrics;
 pub mod operator;
 mod pinned;
+mod random_writer;
 mod real;
 pub(crate) mod scraper;
 pub mod stale_read_probe;
@@ -23,6 +24,7 @@ mod write_probe;
 
 use crate::members::cluster::Cluster;
 use sim_machine::random::SimRng;
+use sim_plan::World;
 use sim_plan::availability::{Bounds, Disk};
 
 /// Starts the clients of the plan's workload. All end with the current phase, or soon after it.
@@ -64,9 +66,12 @@ pub fn start(cluster: &Cluster) {
         cluster.spawn_client(lock_client::contend);
     }
 
-    // The remaining clients would interfere with a script, for example by deleting its keys.
-    if !cluster.plan().is_scripted {
-        start_implied(cluster);
+    let may_compact = workload.weights.compact + workload.weights.any > 0;
+    match cluster.plan().world {
+        // These clients would interfere with a script, for example by deleting its keys.
+        World::Cluster if !cluster.plan().is_scripted => start_implied(cluster),
+        World::MajorityDataLoss if !may_compact => cluster.spawn_client(random_writer::run),
+        _ => {}
     }
 }
 

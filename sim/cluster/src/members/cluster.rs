@@ -6,6 +6,7 @@ mod instances;
 mod links;
 mod scripted;
 
+use super::kubernetes::ApiServer;
 use super::process::{Slot, SlotState};
 use super::work;
 use crate::event_log::SharedEventLog;
@@ -35,10 +36,10 @@ use sim_machine::clock::{SimClock, TRUE_RATE};
 use sim_machine::disk::faults::{DiskCounters, DiskFaults};
 use sim_machine::disk::{SimDisk, Stalled};
 use sim_machine::time::{MILLISECOND, Nanos};
-use sim_plan::Plan;
 use sim_plan::fault::{Fault, Target};
 use sim_plan::options::Options;
 use sim_plan::settings::TOKEN;
+use sim_plan::{Plan, World};
 use sim_settings::Start;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,9 +63,11 @@ pub fn id_of(options: &Options, member: usize) -> u64 {
     member_id(&peer_urls(options, member), TOKEN, None)
 }
 
-/// Maps the ID of each initial member to its slot, which is its index in the simulator.
-pub fn ids(options: &Options) -> BTreeMap<u64, usize> {
-    (0..options.members).map(|member| (id_of(options, member), member)).collect()
+/// Maps the ID of each initial member to its slot, which is its index in the simulator. Pods get
+/// their IDs only when they join.
+pub fn ids(plan: &Plan) -> BTreeMap<u64, usize> {
+    let known = if plan.world == World::StatefulSet { 0 } else { plan.options.members };
+    (0..known).map(|member| (id_of(&plan.options, member), member)).collect()
 }
 
 /// Each client has its own IP address, with 250 clients in a subnet.
@@ -122,6 +125,8 @@ pub struct RunState {
     pub root_password: Option<String>,
     /// The number of requests that a script has sent.
     pub(crate) scripted_requests: usize,
+    /// The last backup that a client has taken, for faults to restore.
+    pub backup: Option<Vec<u8>>,
 }
 
 /// What the operators know about the results of their changes.
@@ -152,6 +157,7 @@ impl Cluster {
         let (stops, stopped) = mpsc::unbounded_channel();
         let traffic_faults = TrafficFaults::default();
         let plan = Arc::new(plan.clone());
+        let api_server = Arc::new(ApiServer::new(plan.options.members));
         let mut members = Vec::new();
         for member in 0..plan.replacement_slots().end {
             let machine = Machine::new(member, plan.seed, healthy_disk(&plan.options), event_log);
@@ -164,6 +170,7 @@ impl Cluster {
                 state: Arc::default(),
                 stops: stops.clone(),
                 traffic_faults: traffic_faults.clone(),
+                api_server: api_server.clone(),
             };
 
             // The lowest slots run the old build. Spare slots run no process until `start_added`.
@@ -290,6 +297,10 @@ impl Cluster {
         &self.inner.traffic_faults
     }
 
+    pub fn api_server(&self) -> &ApiServer {
+        &self.inner.members[0].api_server
+    }
+
     pub(crate) fn changes(&self) -> &tokio::sync::Mutex<Changes> {
         &self.inner.changes
     }
@@ -297,10 +308,10 @@ impl Cluster {
     /// Starts the process of an added member, unless it was started before or a fault holds it
     /// down.
     pub fn start_added(&self, member: usize) {
+        let is_up = self.event_log().view().members[member].up;
         let mut state = self.state(member);
-        let was_added = state.is_added;
-        state.is_added = true;
-        if was_added || state.holds > 0 {
+        let was_added = std::mem::replace(&mut state.is_added, true);
+        if was_added || is_up || state.holds > 0 {
             return;
         }
         drop(state);
@@ -484,8 +495,10 @@ impl Cluster {
                 *learner.or(current.iter().max()).expect("a cluster has members")
             }
             Target::Any(number) => current[number % current.len()],
-            // A script can also target a member that was removed, or has not been added yet.
+            // A script can also target a member that was removed, or has not been added yet. In
+            // the other worlds, such a member may come back.
             Target::Member(member) if self.plan().is_scripted => member,
+            Target::Member(member) if !self.plan().world.is_cluster() => member,
             Target::Member(member) if current.contains(&member) => member,
             // `current` lacks an initial member until some member has applied its bootstrap entry.
             Target::Member(member)

@@ -2,6 +2,7 @@
 
 pub mod cluster;
 pub mod copies;
+pub mod kubernetes;
 pub mod process;
 pub mod restore;
 pub mod waiting;

@@ -1,10 +1,11 @@
 //! The processes of one member: how each is started, and why it has exited.
 
+use super::kubernetes::ApiServer;
 use super::work::Worker;
 use crate::event_log::SharedEventLog;
-use crate::launcher::{Exit, Launch, Machine, Observer};
+use crate::launcher::{Exit, Launch, Machine, Observer, founder};
 use crate::network::addresses::{SECOND_PEER_PORT, client_url, peer_address, second_peer_url};
-use crate::network::host_names::{self, peer_ports, peer_urls};
+use crate::network::host_names::{self, peer_ports, peer_urls, pod_name, pod_url};
 use crate::network::resets::{ResettablePeer, TrafficFaults};
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::recorder::Recorder;
@@ -19,9 +20,9 @@ use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskCounters;
 use sim_machine::random::SimRng;
 use sim_machine::time::Nanos;
-use sim_plan::Plan;
 use sim_plan::options::Options;
 use sim_plan::settings::TOKEN;
+use sim_plan::{Plan, World};
 use sim_settings::Start;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -36,13 +37,14 @@ pub(super) struct Slot {
     pub(super) state: Arc<Mutex<SlotState>>,
     pub(super) stops: mpsc::UnboundedSender<Stop>,
     pub(super) traffic_faults: TrafficFaults,
+    pub(super) api_server: Arc<ApiServer>,
 }
 
 /// What the simulator tracks about a member across its restarts.
 #[derive(Default)]
 pub struct SlotState {
     /// The member is an initial member or was added since, so its process may run.
-    pub(super) is_added: bool,
+    pub is_added: bool,
     pub(super) server: Option<ServerHandle>,
     /// Which start of the member the latest process is, counted from 1.
     pub(super) boot: u64,
@@ -58,6 +60,10 @@ pub struct SlotState {
     pub checkpoints_corrupt: bool,
     /// Whether to start with `--force-new-cluster`.
     pub(super) forces_new_cluster: bool,
+    /// Whether an initial member starts with `--initial-cluster-state=existing`.
+    pub joins: bool,
+    /// The last fault that destroyed its data has restored a backup.
+    pub is_restored: bool,
     /// The member has started successfully once, so its data directory records where the WAL is.
     pub has_started: bool,
     /// The number of tasks of the process when they were last counted.
@@ -189,6 +195,12 @@ impl Slot {
         let boot = self.machine.boots() + 1;
         let options = &self.state().options.clone();
         let member = self.member;
+        // The chart's flags list no other members.
+        if self.plan.world == World::StatefulSet {
+            let peer_urls = vec![pod_url(member)];
+            let cluster = vec![(pod_name(member), peer_urls.clone())];
+            return Start { name: pod_name(member), peer_urls, cluster, ..founder(member, &[]) };
+        }
 
         // `--initial-cluster` lists the original members, or for an added member the current ones.
         let mut members = if self.is_initial_member() {
@@ -208,6 +220,7 @@ impl Slot {
             self.state().has_started && SimRng::new(self.plan.seed, &label).chance(500);
 
         let peer_ports = peer_ports(options, self.state().peer_port());
+        let joins = !self.is_initial_member() || self.state().joins;
         Start {
             name: format!("m{member}"),
             client_url: client_url(member),
@@ -215,7 +228,7 @@ impl Slot {
             peer_ports,
             cluster,
             token: TOKEN,
-            joins: !self.is_initial_member(),
+            joins,
             forces_new_cluster: self.state().forces_new_cluster,
             names_wal_dir: options.separate_wal_dir && !omits_wal_dir,
             quota_bytes: options.quotas.get(member).copied().unwrap_or(0),
@@ -266,7 +279,11 @@ impl Slot {
 
         let observer = Box::new(self.clone());
         let keeps_logs = !self.plan.is_endless;
-        let launch = Launch::new(options, &self.start());
+        let mut launch = Launch::new(options, &self.start());
+        if self.plan.world == World::StatefulSet {
+            launch.flags.remove("max-learners");
+            launch.kubernetes = Some(self.api_server.clone());
+        }
         self.machine.launch(Launch { is_old, observer, keeps_logs, ..launch });
     }
 }
@@ -279,6 +296,13 @@ impl Observer for Slot {
     fn started(&self, server: &Server) {
         self.state().has_started = true;
         self.state().server = Some(server.handle());
+
+        let settings = server.handle().settings;
+        self.event_log.observe(Observation::Identified {
+            member: self.member,
+            cluster_id: settings.cluster_id,
+            member_id: settings.member_id,
+        });
     }
 
     fn peer_service(&self, server: &Server) -> Option<HttpService> {

@@ -11,6 +11,7 @@ use bit_rot::MisdirectedWrite;
 use detcd_proto::etcdserverpb::PutRequest;
 use detcd_timeline::record::EventKind;
 use sim_check::history::calls::Request;
+use sim_check::observation::Observation;
 use sim_cluster::members::cluster::Cluster;
 use sim_cluster::members::waiting::wait_until;
 use sim_cluster::probes::values;
@@ -83,7 +84,7 @@ pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
         Fault::Rollback { target } => copy_disk(cluster, cluster.resolve(*target)),
         faults_of!(
             Partition Network Crash Pause SlowSteps SlowDisk DiskError Clock Membership Operation
-            Overload Instance
+            Overload Instance DataLoss Kubernetes
         ) => unreachable!("{action:?} is of another kind"),
     }
 }
@@ -91,9 +92,9 @@ pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
 /// Saves a copy of a member's disk, to which the rollback check goes back after healing. A member
 /// that has not come up yet gets no copy.
 fn copy_disk(cluster: &Cluster, member: usize) {
-    let copy = cluster.disk(member).durable_image();
-    let mut state = cluster.state(member);
-    state.copy = if state.has_started { Some(copy) } else { None };
+    let has_started = cluster.state(member).has_started;
+    cluster.state(member).copy = has_started.then(|| cluster.disk(member).durable_image());
+    cluster.event_log().observe(Observation::DiskCopied { member });
 }
 
 /// Flips a bit in the next snapshot that `member` receives.
@@ -252,7 +253,7 @@ async fn damage_checkpoints(cluster: &Cluster, action: &Action, member: usize, d
 }
 
 /// The random stream that chooses where and how `action` damages files.
-fn corruption_rng(cluster: &Cluster, action: &Action) -> SimRng {
+pub(crate) fn corruption_rng(cluster: &Cluster, action: &Action) -> SimRng {
     SimRng::new(cluster.plan().seed, &format!("nemesis/rot at {}", action.at_ms))
 }
 

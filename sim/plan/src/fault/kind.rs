@@ -19,6 +19,8 @@ pub enum FaultKind {
     Membership,
     Operation,
     Overload,
+    DataLoss,
+    Kubernetes,
 }
 
 impl FaultKind {
@@ -37,6 +39,8 @@ impl FaultKind {
             FaultKind::Membership => "membership changes",
             FaultKind::Operation => "stops, upgrades and leadership transfers",
             FaultKind::Overload => "bursts and greedy clients",
+            FaultKind::DataLoss => "lost disks, restores and forced starts",
+            FaultKind::Kubernetes => "scalings, lost volumes and API server outages",
         }
     }
 }
@@ -74,6 +78,8 @@ macro_rules! faults_of {
     (Membership) => { $crate::faults_of!(@ AddMember UpdateMember RemoveMember ReplaceMember) };
     (Operation) => { $crate::faults_of!(@ Terminate Upgrade TransferLeader Compact) };
     (Overload) => { $crate::faults_of!(@ Burst Greedy) };
+    (DataLoss) => { $crate::faults_of!(@ LoseDisk ForceNewCluster) };
+    (Kubernetes) => { $crate::faults_of!(@ ReplaceVolume Scale ApiServerOutage) };
     (Instance) => { $crate::faults_of!(@
         PartitionInstance DelayRequest DelayResponse LoseResponse BreakWatch WithholdRenewals
         KillInstance PauseInstance
@@ -104,6 +110,8 @@ impl Fault {
             faults_of!(Membership) => FaultKind::Membership,
             faults_of!(Operation) => FaultKind::Operation,
             faults_of!(Overload) => FaultKind::Overload,
+            faults_of!(DataLoss) => FaultKind::DataLoss,
+            faults_of!(Kubernetes) => FaultKind::Kubernetes,
         }
     }
 }

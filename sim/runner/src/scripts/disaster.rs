@@ -7,7 +7,6 @@
 //! old members must not join it.
 
 use super::{election_limit, election_timeout, retry};
-use crate::worlds::partial_restore;
 use detcd_proto::Error::{Compacted, MemberExists, PeerUrlExists, UnhealthyCluster};
 use sim_check::guarantee::{Finding, Guarantee};
 use sim_check::observation::Fact;
@@ -119,10 +118,6 @@ impl Recovery<'_> {
         self.check_is_alone().await?;
         if compared {
             event_log.reach("forced new cluster compared");
-        }
-
-        if disaster.restored > 0 {
-            sim.run_client(|it| partial_restore::run(it, survivor, disaster.restored)).await?;
         }
         Ok(())
     }

@@ -8,12 +8,16 @@ mod copies;
 mod disaster;
 mod large_keyspace;
 mod lease_failover;
+mod lost_disks;
 mod space;
 mod wrong_urls;
 
 use detcd_timeline::record::EventKind;
 use sim_check::history::calls::Request;
+use sim_check::observation::Observation;
+use sim_cluster::clients;
 use sim_cluster::members::waiting::{agreed_leader, limit, wait_for_leader};
+use sim_faults::data_loss;
 use sim_plan::post_heal_check::PostHealCheck;
 use sim_scenario::internals::{check_history, check_rollback, run_labeled};
 use sim_scenario::{Cluster, Error, Instant, Member, millis, sleep};
@@ -52,12 +56,21 @@ pub(crate) async fn run(cluster: &Cluster) {
     run_check(cluster, PostHealCheck::LargeKeyspace, large_keyspace::check).await;
     run_check(cluster, PostHealCheck::CatchUp, catch_up::check).await;
     run_check(cluster, PostHealCheck::Copies, copies::check).await;
+    run_check(cluster, PostHealCheck::LostVolumes, lost_disks::lose_volumes).await;
 
     // This comes last, because it destroys the cluster.
     if let Some(disaster) = plan.disaster {
         let action = "a majority is lost, and one member is forced into a new cluster";
         run_labeled(sim, "disaster", action, disaster::run(cluster, disaster)).await;
     }
+}
+
+/// Ends a run in which a majority has lost data. Such a cluster need not recover by itself.
+pub(crate) async fn run_after_data_loss(cluster: &Cluster) {
+    let sim = cluster.internals();
+    clients::join(sim).await;
+    sim.event_log().observe(Observation::FilesAfterRepairs(&data_loss::files(sim)));
+    run_check(cluster, PostHealCheck::Rejoin, lost_disks::rejoin).await;
 }
 
 /// Tells the plan's author if the checks that follow the history check do not run.

@@ -1,10 +1,10 @@
 //! Starts the store fuzzer's member and records its log in the history.
 
 use detcd_env::Env;
-use detcd_env::locks::Mutex;
 use detcd_env::recorder::{Event, Recorder};
 use detcd_proto::raftpb;
 use detcd_server::{Handle, Server, ServerConfig, StartError, StopReason};
+use detcd_state::apply::operations::FEATURE_VERSION;
 use madsim::runtime::NodeHandle;
 use prost::Message;
 use sim_check::guarantee::{Finding, Guarantee};
@@ -18,8 +18,6 @@ use sim_machine::disk::SimDisk;
 use sim_machine::secrets::SimSecrets;
 use sim_machine::timer::timeout;
 use sim_plan::Plan;
-use sim_scenario::internals::Assertions;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -112,8 +110,9 @@ impl Process {
     pub(super) async fn start_intact(
         plan: &Plan,
         disk: &SimDisk,
-        recorder: Arc<dyn Recorder>,
+        recorder: Arc<HistoryRecorder>,
     ) -> Result<Process, Finding> {
+        recorder.event_log.started(0, FEATURE_VERSION, &plan.options);
         let started = Process::start(plan, disk, recorder).await;
         started.map_err(|error| Finding {
             guarantee: Guarantee::NoSpuriousExit,
@@ -133,13 +132,11 @@ impl Process {
 /// Records the member's events across restarts.
 pub(super) struct HistoryRecorder {
     pub(super) event_log: SharedEventLog,
-    /// The hash of the state after each entry, when that was first applied.
-    hashes: Mutex<BTreeMap<u64, u64>>,
 }
 
 impl HistoryRecorder {
     pub(super) fn new(event_log: SharedEventLog) -> HistoryRecorder {
-        HistoryRecorder { event_log, hashes: Mutex::default() }
+        HistoryRecorder { event_log }
     }
 
     /// The highest committed index.
@@ -161,35 +158,16 @@ impl HistoryRecorder {
         let window = Window { last: self.committed(), ..begun.window };
         Context { returned_at: Some(self.event_log.now()), window, ..begun.clone() }
     }
-
-    /// Checks that a loaded or replayed state matches the state before the restart.
-    fn reached(&self, index: u64, state_hash: u64) {
-        let first = *self.hashes.lock().entry(index).or_insert(state_hash);
-        if first != state_hash {
-            let text = format!("after a restart, entry {index} leads to another state");
-            self.event_log.fail(Guarantee::StateMachineSafety, text);
-        }
-    }
 }
 
 impl Recorder for HistoryRecorder {
     fn record(&self, event: &Event) {
-        match *event {
-            Event::Recovered { applied, state_hash, last_index, .. } => {
-                self.event_log.line(format_args!("{event:?}"));
-                self.reached(applied, state_hash);
-                if last_index < self.committed() {
-                    let text = format!("the log ends at {last_index}, before a committed entry");
-                    self.event_log.fail(Guarantee::CommittedIsDurable, text);
-                }
-            }
-            Event::Applied { index, state_hash, .. } => self.reached(index, state_hash),
-            Event::Checkpointed { .. } | Event::Rewritten { .. } => {
+        match event {
+            Event::Recovered { .. } | Event::Checkpointed { .. } | Event::Rewritten { .. } => {
                 self.event_log.line(format_args!("{event:?}"));
             }
-            Event::CheckpointFallback | Event::Corrupt { .. } | Event::ScrubFoundCorruption => {
-                self.event_log.fail(Guarantee::NoSpuriousRepair, format!("{event:?}"));
-            }
+            // The clients ask for these rewrites of an intact log.
+            Event::LogRepaired => return,
             _ => {}
         }
         self.event_log.observe(Observation::Reported { member: 0, event });

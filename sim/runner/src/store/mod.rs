@@ -27,7 +27,7 @@ use sim_scenario::internals::Assertions;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Executes a plan with `fuzzes_store`.
+/// Executes a plan whose world is `store`.
 pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     let event_log = SharedEventLog::new(&plan, Default::default(), keep_trace);
 

@@ -52,7 +52,13 @@ fn loaded(member: usize, index: u64, state_hash: u64) -> Report {
 
 /// Member 0 reports the configuration after entry `index`.
 fn members(index: u64, voters: MemberSet, learners: MemberSet, removed: MemberSet) -> Report {
-    (0, Fact::Members { index, configuration: Configuration { voters, learners, removed } })
+    (
+        0,
+        Fact::Members {
+            index,
+            configuration: Configuration { voters, learners, removed, reused: 0 },
+        },
+    )
 }
 
 /// The leader, member 0, proposes a membership change while its commit index is 5.

@@ -1,0 +1,90 @@
+use crate::checkers::fixture::Fixture;
+use crate::guarantee::Guarantee;
+use crate::history::calls::Response;
+use crate::history::requests;
+use crate::observation::{Fact, Observation};
+use detcd_proto::etcdserverpb::{PutRequest, PutResponse, ResponseHeader};
+use detcd_proto::raftpb;
+use detcd_proto::raftpb::request::Op;
+use sim_plan::fault::DiskLoss;
+use sim_plan::{Plan, World};
+
+/// Has `member` apply, as its first entry, a put of `value`.
+fn apply_put(cluster: &mut Fixture, member: usize, value: &'static str) {
+    let checksum = value.len() as u32;
+    let put = PutRequest { key: "a".into(), value: value.into(), ..Default::default() };
+    let request = Some(raftpb::Request { op: Some(Op::Put(put)), ..Default::default() });
+    let applied = Fact::Applied { index: 1, term: 0, revision: 2, state_hash: checksum.into() };
+
+    cluster.accepts(Observation::Fact { member, fact: committed(checksum) });
+    cluster.accepts(Observation::Applying { member, index: 1, data_bytes: 0, request });
+    cluster.accepts(Observation::Fact { member, fact: applied });
+}
+
+fn committed(checksum: u32) -> Fact {
+    Fact::Committed { index: 1, term: 0, checksum }
+}
+
+fn put_response(revision: i64) -> Result<Response, tonic::Status> {
+    let header = Some(ResponseHeader { revision, ..Default::default() });
+    Ok(Response::Put(PutResponse { header, prev_kv: None }))
+}
+
+/// A cluster in which m0 has put "old".
+fn unforked() -> Fixture {
+    let mut cluster = Fixture::stopped(Plan { world: World::MajorityDataLoss, ..Plan::default() });
+    apply_put(&mut cluster, 0, "old");
+    cluster
+}
+
+/// The same, after m1 was wiped and has put "newer" at the same index.
+fn forked() -> Fixture {
+    let mut cluster = unforked();
+    cluster.accepts(Observation::DiskLost { member: 1, loss: DiskLoss::Wiped });
+    apply_put(&mut cluster, 1, "newer");
+    cluster
+}
+
+#[test]
+fn history_forks_only_after_a_loss() {
+    unforked().rejects(Guarantee::LogMatching, Observation::Fact { member: 1, fact: committed(9) });
+
+    assert_eq!(forked().oracle.coverage().exercised(Guarantee::ForksStayApart), 1);
+}
+
+#[test]
+fn member_takes_a_snapshot_of_another_branch_only_after_losing_its_disk() {
+    let loads = |state_hash| Observation::Fact {
+        member: 0,
+        fact: Fact::Loaded { index: 1, revision: 2, state_hash },
+    };
+    forked().rejects(Guarantee::ForksStayApart, loads(5));
+
+    let mut cluster = forked();
+    cluster.accepts(Observation::DiskLost { member: 0, loss: DiskLoss::Wiped });
+    cluster.accepts(loads(5));
+    forked().rejects(Guarantee::StateMachineSafety, loads(6));
+}
+
+#[test]
+fn response_must_match_the_branch_of_its_member() {
+    for (member, verdict) in [(1, None), (0, Some(Guarantee::ApiModel))] {
+        let mut cluster = forked();
+        let number = cluster.call(member, requests::put("a", "newer".into()));
+        cluster.accepts(cluster.returned(number, &put_response(2)));
+
+        assert_eq!(cluster.oracle.check_history().map(|it| it.guarantee), verdict);
+    }
+}
+
+#[test]
+fn forced_cluster_must_not_reuse_a_revision() {
+    let mut cluster = forked();
+    cluster.wait(1);
+    cluster.accepts(Observation::Forced { member: 1, since: cluster.now() });
+    cluster.wait(1);
+
+    let number = cluster.call(1, requests::put("a", "newest".into()));
+    cluster.accepts(cluster.returned(number, &put_response(3)));
+    cluster.rejects(Guarantee::FreshRevisions, cluster.returned(number, &put_response(2)));
+}
