@@ -67,6 +67,9 @@ pub struct Workload {
     /// creates it again under the same name or ID. The lease, lock, watch and revoking clients then
     /// also reuse names and IDs while other operations on them are in flight.
     pub reuse_per_mille: u64,
+    /// The share of requests that are built from an earlier response, such as the next page of a
+    /// listing. They may be of any kind.
+    pub follow_ups_per_mille: u64,
     /// The mix of requests.
     pub weights: Weights,
 }
@@ -80,6 +83,7 @@ impl From<&Workload> for generator::Options {
             many_roles: workload.many_roles,
             large_values_per_mille: workload.large_values_per_mille,
             reuse_per_mille: workload.reuse_per_mille,
+            follow_ups_per_mille: workload.follow_ups_per_mille,
         }
     }
 }
@@ -146,6 +150,7 @@ impl Workload {
             diagnose_at_ms: None,
             large_values_per_mille: 0,
             reuse_per_mille: 0,
+            follow_ups_per_mille: *SimRng::new(seed, "workload/follow-ups").pick(&[0, 200, 500]),
             racing_clients: *rng.pick(&[0, 0, 0, 3]),
             weights,
         }

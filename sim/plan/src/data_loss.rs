@@ -19,6 +19,8 @@ impl Plan {
         // A compaction deletes values, so only runs without one can show that no repair does.
         if rng.chance(650) {
             plan.workload.weights = Weights { compact: 0, any: 0, ..plan.workload.weights };
+        } else {
+            plan.workload.follow_ups_per_mille = 300;
         }
 
         let copied_at_ms = rng.between(1_500, 3_000);

@@ -196,6 +196,7 @@ impl Plan {
             watchers: rng.below(4),
             lease_clients: *rng.pick(&[0, 2, 12]),
             backups: rng.below(2),
+            follow_ups_per_mille: plan.workload.follow_ups_per_mille,
             weights,
             ..Workload::default()
         };

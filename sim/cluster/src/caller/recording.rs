@@ -98,7 +98,7 @@ impl Caller {
         sent: impl Future<Output = Result<Response, Status>>,
     ) -> Result<Response, Status> {
         let Context { member, called_at, .. } = context;
-        let mut call = self.open_call(context, request);
+        let mut call = self.open_call(context, request.clone());
         let backlog_at_call = backlog::sample(&self.cluster, member);
 
         if let Ok(outcome) = timer::timeout(self.timeout, sent).await {
@@ -120,7 +120,7 @@ impl Caller {
         }
 
         if let Ok(response) = &call.outcome {
-            self.generator.revision = self.generator.revision.max(response.revision());
+            self.generator.learn(&request, response);
         }
         call.outcome.clone()
     }

@@ -66,7 +66,8 @@ pub fn start(cluster: &Cluster) {
         cluster.spawn_client(lock_client::contend);
     }
 
-    let may_compact = workload.weights.compact + workload.weights.any > 0;
+    let may_compact =
+        workload.weights.compact + workload.weights.any + workload.follow_ups_per_mille > 0;
     match cluster.plan().world {
         // These clients would interfere with a script, for example by deleting its keys.
         World::Cluster if !cluster.plan().is_scripted => start_implied(cluster),

@@ -84,6 +84,7 @@ async fn listen(
 ) -> Option<WatchResponse> {
     loop {
         let response = stream.next(SILENCE.min(caller.time_left())).await?;
+        caller.generator.learn_events(&response);
         if response.watch_id == MAIN_WATCH_ID && !response.canceled {
             let last_event = response.events.last().and_then(|event| event.kv.as_ref());
             let revision = response.header.map_or(0, |header| header.revision);
@@ -133,7 +134,9 @@ pub async fn run_random_stream(mut caller: Caller, member: usize) {
         for number in 0..8 {
             stream.send(caller.generator.watch_request(number == 0));
             let pause = Duration::from_millis(caller.rng.log_between(1, 100));
-            while stream.next(pause.min(caller.time_left())).await.is_some() {}
+            while let Some(response) = stream.next(pause.min(caller.time_left())).await {
+                caller.generator.learn_events(&response);
+            }
         }
     }
     while stream.next(caller.time_left()).await.is_some() {}

@@ -109,11 +109,11 @@ impl Client {
             }
 
             // Some calls are dropped at whatever step they have reached.
-            let call = record(&self.server, &self.recorder, request);
+            let call = record(&self.server, &self.recorder, request.clone());
             if self.rng.chance(50) {
                 drop(timeout(Duration::from_millis(self.rng.below(20)), call).await);
-            } else {
-                call.await;
+            } else if let Some(response) = call.await {
+                self.generator.learn(&request, &response);
             }
         }
     }
@@ -225,6 +225,7 @@ impl Client {
 
                 for _ in 0..self.rng.below(20) {
                     let Some(response) = next_response(&mut session).await else { break };
+                    self.generator.learn_events(&response);
                     update(StreamChange::Received(response));
                     update(StreamChange::Context(self.recorder.end(&context)));
                 }

@@ -12,6 +12,7 @@ mod admin;
 mod auth;
 mod basic;
 mod edge_cases;
+mod follow_ups;
 mod kv;
 mod lease;
 mod options;
@@ -25,9 +26,10 @@ pub use edge_cases::EDGE_CASE_LEASES;
 pub use kv::UNIQUE;
 pub use options::{MANY_KEYS, Options, Weights};
 
-use crate::calls::Request;
+use crate::calls::{Request, Response};
 use crate::requests;
 use detcd_proto::etcdserverpb::*;
+use detcd_proto::mvccpb::KeyValue;
 use sim_random::SimRng;
 use std::collections::VecDeque;
 
@@ -48,8 +50,12 @@ pub struct Generator {
     feature_rates: FeatureRates,
     large_values_per_mille: u64,
     reuse_per_mille: u64,
-    /// The remaining requests of a sequence from `reuse_sequence`.
+    follow_ups_per_mille: u64,
+    /// The remaining requests of a sequence or a listing.
     queued: VecDeque<Request>,
+    /// The last successful calls, newest first.
+    responses: VecDeque<(Request, Response)>,
+    last_event: Option<KeyValue>,
     /// The newest revision that this client has seen.
     pub revision: i64,
     /// Whether to use a negative lease ID, which old builds do not support.
@@ -134,7 +140,10 @@ impl Generator {
             feature_rates: FeatureRates::generate(seed),
             large_values_per_mille: options.large_values_per_mille,
             reuse_per_mille: options.reuse_per_mille,
+            follow_ups_per_mille: options.follow_ups_per_mille,
             queued: VecDeque::new(),
+            responses: VecDeque::new(),
+            last_event: None,
             revision: 1,
             has_negative_leases: false,
         }
@@ -146,7 +155,7 @@ impl Generator {
         if self.queued.is_empty() && self.reuses() {
             self.queued = self.reuse_sequence().into();
         }
-        if let Some(request) = self.queued.pop_front() {
+        if let Some(request) = self.queued.pop_front().or_else(|| self.follow_up()) {
             return request;
         }
 

@@ -20,6 +20,8 @@ pub struct Options {
     /// The share of requests that begin a sequence which deletes a key, lease, user or role, and
     /// creates it again.
     pub reuse_per_mille: u64,
+    /// The share of requests that are built from an earlier response.
+    pub follow_ups_per_mille: u64,
 }
 
 /// The relative frequency of each kind of request.

@@ -28,7 +28,7 @@ impl Generator {
     /// A random watcher, which either has `watch_id` or lets the member choose an ID.
     fn watcher(&mut self, watch_id: i64) -> WatchCreateRequest {
         let (key, range_end) = self.key_range();
-        WatchCreateRequest {
+        let mut watcher = WatchCreateRequest {
             key,
             range_end,
             start_revision: self.some_revision(600),
@@ -38,6 +38,8 @@ impl Generator {
             prev_kv: self.rng.chance(500),
             watch_id: if self.rng.chance(500) { watch_id } else { 0 },
             fragment: self.rng.chance(200),
-        }
+        };
+        self.watch_around_event(&mut watcher);
+        watcher
     }
 }
