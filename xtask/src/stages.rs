@@ -37,9 +37,7 @@ pub(crate) const CI: &[Stage] = &[
     stage("simulation", 20, |sh| {
         cmd!(sh, "cargo sim known-outages").run()?;
         // About 3 % of diagnoses are wrong, so a smaller sample often misses 95 % by chance.
-        cmd!(sh, "cargo sim diagnosis --first 0 --seeds 200").run()?;
-        // Unlike the seeds in `cargo test`, these write many keys and large values.
-        Ok(cmd!(sh, "cargo sim run --mode store --first 500 --seeds 500").run()?)
+        Ok(cmd!(sh, "cargo sim diagnosis --first 0 --seeds 200").run()?)
     }),
     stage("application", 30, crate::application::run),
     stage("cluster", 40, |sh| Ok(cmd!(sh, "cargo test --test cluster").run()?)),

@@ -3,7 +3,7 @@
 use super::sweep::{Seeds, SweepArgs, run_sweep};
 use crate::determinism::{check_determinism, check_trace_hashes};
 use crate::incident::{self, INCIDENTS};
-use crate::sweep::Plans;
+use crate::sweep::{Plans, store_seeds};
 use crate::{run, test_seeds, trace_checks, what_if};
 use anyhow::{Result, bail};
 use sim_fuzzers::raft;
@@ -87,7 +87,9 @@ fn run_fixed_tests(plans: Plans, jobs: usize) -> Result<()> {
 
     check_determinism(&Plans::STORE.generate(1))?;
     println!("fuzzing the store with {TEST_STORE_SEEDS} seeds");
-    Sweep::new(0, Some(TEST_STORE_SEEDS), jobs, Plans::STORE.subject()).run(&|| false)?.check()?;
+    let first = store_seeds(TEST_STORE_SEEDS).start;
+    let sweep = Sweep::new(first, Some(TEST_STORE_SEEDS), jobs, Plans::STORE.subject());
+    sweep.run(&|| false)?.check()?;
 
     check_aging(0)?;
     Ok(())

@@ -9,7 +9,7 @@ use super::site::Site;
 use super::unreached::Reach;
 use super::{MARK_EQUAL, cpu_time, exec_instrumented, on_threads, probe, run_probed};
 use crate::incident::{self, INCIDENTS, Incident};
-use crate::sweep::Plans;
+use crate::sweep::{Plans, store_seeds};
 use anyhow::{Context, Result, bail};
 use sim_fuzzers::raft;
 use sim_machine::random::{SimRng, fnv1a};
@@ -277,7 +277,7 @@ fn run_all_clean(args: &Args) -> Result<Vec<CleanRun>> {
         plans.push((format!("seed-{seed}"), Case::Plan(Box::new(Plans::default().generate(seed)))));
     }
     // The same proportion as in `cargo test`.
-    for seed in 0..args.seeds / 4 {
+    for seed in store_seeds(args.seeds / 4) {
         plans.push((format!("store-{seed}"), Case::Plan(Box::new(Plans::STORE.generate(seed)))));
     }
     for first in (0..args.raft_seeds).step_by(RAFT_BATCH_SEEDS as usize) {

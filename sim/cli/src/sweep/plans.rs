@@ -7,6 +7,7 @@ use sim_plan::Plan;
 use sim_plan::nemesis::FaultChoice;
 use sim_plan::options::{Mode, Size};
 use sim_report::sweep::{Origin, Subject};
+use std::ops::Range;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -19,6 +20,12 @@ const DENSE_PER_MILLE: u64 = 680;
 /// From this seed on, dense and store plans vary their data, because more runs with a few small
 /// keys rarely find another bug.
 const VARIED_DATA_SEED_MIN: u64 = 500;
+
+/// The seeds of a test of the store fuzzer with `count` runs, half of which vary their data.
+pub(crate) fn store_seeds(count: u64) -> Range<u64> {
+    let first = VARIED_DATA_SEED_MIN.saturating_sub(count / 2);
+    first..first + count
+}
 
 /// How a seed becomes a plan. The default is that of `cargo test`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
