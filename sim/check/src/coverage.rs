@@ -3,6 +3,7 @@
 //! If the simulator never reaches a state, it proves nothing about it. The default sweep must
 //! reach everything in `REQUIRED`.
 
+use crate::errors::{Moment, label, required};
 use crate::guarantee::Guarantee;
 use Guarantee::*;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -398,6 +399,8 @@ pub struct Coverage {
     #[serde(deserialize_with = "deserialize_counts")]
     points: BTreeMap<&'static str, u64>,
     exercised: BTreeMap<Guarantee, u64>,
+    /// By RPC, error and moment, as in `Put: Timeout after its effect`.
+    errors: BTreeMap<String, u64>,
 }
 
 impl Coverage {
@@ -421,8 +424,26 @@ impl Coverage {
         self.exercised.get(&guarantee).copied().unwrap_or(0)
     }
 
+    /// Records that a call of `rpc` has failed with `error`.
+    pub(crate) fn record_error(&mut self, rpc: &str, error: &str, moment: Moment) {
+        self.errors.insert(label(rpc, error, moment), 1);
+    }
+
+    /// The number of runs in which each RPC has failed with each error.
+    pub fn errors(&self) -> &BTreeMap<String, u64> {
+        &self.errors
+    }
+
+    /// The errors that the default sweep must produce, and that no run did.
+    pub fn missing_errors(&self) -> Vec<String> {
+        required().filter(|it| !self.errors.keys().any(|label| label.ends_with(it))).collect()
+    }
+
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &Coverage) {
+        for (label, count) in &other.errors {
+            *self.errors.entry(label.clone()).or_default() += count;
+        }
         for (guarantee, count) in &other.exercised {
             *self.exercised.entry(*guarantee).or_default() += count;
         }

@@ -15,7 +15,7 @@
 //! | [`availability`] | whether a cluster serves under a persistent degradation |
 //! | [`diagnosis`] | whether the tools name the injected faults |
 //! | [`explanation`] | what the log entries of a trace did, and which lines concern a key |
-//! | [`trace`], [`coverage`], [`outcome`] | the results of a run |
+//! | [`trace`], [`coverage`], [`errors`], [`outcome`] | the results of a run |
 
 // This crate is internal to the simulator and tests, so obvious items need no docs.
 #![allow(missing_docs)]
@@ -27,6 +27,7 @@ mod checker;
 pub mod checkers;
 pub mod coverage;
 pub mod diagnosis;
+pub mod errors;
 pub mod expectation;
 pub mod explanation;
 pub mod guarantee;

@@ -3,7 +3,9 @@
 use crate::checker::{Checked, Checker, Row, Run};
 use crate::checkers::TABLE;
 use crate::coverage::Coverage;
+use crate::errors::{Moment, PEER_CALL_FAILED, name_of};
 use crate::guarantee::{Guarantee, Violation};
+use crate::history::rejections::error_of;
 use crate::observation::Observation;
 use crate::view::View;
 use sim_machine::clock::SimClock;
@@ -87,8 +89,18 @@ impl Oracle {
             self.verdict = violations.first().cloned();
         }
 
-        if matches!(observation, Observation::Restored { .. }) {
-            self.is_history_checked = false;
+        match observation {
+            Observation::Restored { .. } => self.is_history_checked = false,
+            Observation::PeerCallFailed { name, moment } => {
+                self.coverage.record_error(name, PEER_CALL_FAILED, moment);
+            }
+            Observation::Returned { number, outcome: Err(status), .. }
+                if let Some(error) = error_of(status) =>
+            {
+                let rpc = self.view.history.calls[number].request.name();
+                self.coverage.record_error(rpc, name_of(&error), Moment::Any);
+            }
+            _ => {}
         }
         let selection = (self.view.kind, self.view.phase);
         let facts = self.view.record(observation);

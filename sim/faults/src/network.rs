@@ -12,6 +12,7 @@ use sim_cluster::members::cluster::Cluster;
 use sim_cluster::network::addresses::{client_url, peer_address};
 use sim_cluster::network::sockets::{self, Impairment};
 use sim_cluster::owned::Undo;
+use sim_machine::random::SimRng;
 use sim_plan::fault::Fault;
 use sim_plan::faults_of;
 use sim_settings::Start;
@@ -59,6 +60,13 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
                     sleep_ms(period_ms).await;
                 }
             })
+        }
+        Fault::FailPeerCalls { per_mille, for_ms } => {
+            let cause = cluster.tolerate(Cause::BrokenConnections, ALL, Duration::ZERO);
+            let rng = SimRng::new(cluster.plan().seed ^ cluster.event_log().now(), "peer calls");
+            cluster.traffic_faults().fail_calls(Some((per_mille, rng)));
+            let undo = cluster.undo(|cluster| cluster.traffic_faults().fail_calls(None));
+            Effect::reversible(undo.and(cause), for_ms)
         }
 
         // These wait for the next message or snapshot transfer.

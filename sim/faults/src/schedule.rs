@@ -22,6 +22,7 @@ pub(crate) fn overrides_setting(fault: &Fault) -> bool {
         fault,
         Fault::Delay { .. }
             | Fault::Loss { .. }
+            | Fault::FailPeerCalls { .. }
             | Fault::FsyncSlow { .. }
             | Fault::NoSpace { .. }
             | Fault::ClockRate { .. }

@@ -204,6 +204,9 @@ pub enum Fault {
         /// Counts from the end of the message, and wraps around.
         bit: usize,
     },
+    /// This share of the calls between members fails, half of them after they have taken effect.
+    /// Raft messages and snapshots, which are streamed, are not affected.
+    FailPeerCalls { per_mille: u64, for_ms: u64 },
     /// In the next `times` snapshot transfers, the receiver stops reading for `for_ms` after
     /// `after_chunks` chunks.
     StallSnapshotTransfer { after_chunks: u64, times: u64, for_ms: u64 },
@@ -488,6 +491,7 @@ impl Fault {
             Fault::StallSnapshotTransfer { .. } => "stall-snapshot-transfer",
             Fault::SlowLinks { .. } => "slow-links",
             Fault::FlipInTransit { .. } => "flip-in-transit",
+            Fault::FailPeerCalls { .. } => "fail-peer-calls",
             Fault::AcceptError { .. } => "accept-error",
             Fault::AddressReuse { .. } => "address-reuse",
             Fault::Terminate { .. } => "terminate",

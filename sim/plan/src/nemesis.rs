@@ -52,7 +52,7 @@ impl Class {
     }
 }
 
-const NETWORK: [Class; 15] = [
+const NETWORK: [Class; 16] = [
     Class { name: "isolate", generate: isolate, per_ten_seconds: 3 },
     Class { name: "cut-links", generate: cut_links, per_ten_seconds: 3 },
     Class { name: "flap", generate: flap, per_ten_seconds: 1 },
@@ -76,6 +76,7 @@ const NETWORK: [Class; 15] = [
     },
     Class { name: "slow-links", generate: slow_links, per_ten_seconds: 1 },
     Class { name: "flip-in-transit", generate: flip_in_transit, per_ten_seconds: 2 },
+    Class { name: "fail-peer-calls", generate: fail_peer_calls, per_ten_seconds: 1 },
 ];
 
 const CRASHES: [Class; 4] = [
@@ -181,7 +182,8 @@ const COMMON: [&str; 8] = [
 ];
 
 /// Classes excluded from single-member clusters, besides corruption.
-const NEED_SEVERAL_MEMBERS: [&str; 12] = [
+const NEED_SEVERAL_MEMBERS: [&str; 13] = [
+    "fail-peer-calls",
     "slow-links",
     "flip-in-transit",
     "isolate",
@@ -263,6 +265,12 @@ pub(crate) fn generate_dense(context: &PlanContext, focus: Focus) -> Vec<Action>
     let up_to_ms = *rng.pick(&[2, 8, 16, 64]);
     let mut actions =
         vec![Action::at(0, Fault::SlowSteps { up_to_ms, for_ms: context.duration_ms })];
+    // These features call other members, and short faults rarely hit such a call.
+    let calls_peers = matches!(focus, Focus::Leases | Focus::Members | Focus::Repair);
+    if calls_peers && SimRng::new(context.seed, "nemesis/peer calls").chance(300) {
+        let fault = Fault::FailPeerCalls { per_mille: 300, for_ms: context.duration_ms };
+        actions.push(Action::at(0, fault));
+    }
 
     let election_ms = context.options.election_ms;
     let mut at_ms = context.first_fault_ms();
@@ -648,6 +656,10 @@ fn stall_snapshot_transfer(rng: &mut SimRng, context: &PlanContext) -> Fault {
 
 fn slow_links(_: &mut SimRng, context: &PlanContext) -> Fault {
     Fault::slow_links(context.options.election_ms)
+}
+
+fn fail_peer_calls(rng: &mut SimRng, context: &PlanContext) -> Fault {
+    Fault::FailPeerCalls { per_mille: rng.between(200, 800), for_ms: duration_ms(rng, context) }
 }
 
 fn flip_in_transit(rng: &mut SimRng, _: &PlanContext) -> Fault {

@@ -638,7 +638,9 @@ impl Plan {
             Fault::ClockRate { per_mille: 0, .. }
             | Fault::StaleLeader { per_mille: 0, .. }
             | Fault::LateResponses { per_mille: 0, .. } => Some("`per_mille` must be above 0"),
-            Fault::Loss { per_mille: 1001.., .. } | Fault::ReadError { per_mille: 1001.., .. } => {
+            Fault::Loss { per_mille: 1001.., .. }
+            | Fault::ReadError { per_mille: 1001.., .. }
+            | Fault::FailPeerCalls { per_mille: 1001.., .. } => {
                 Some("`per_mille` must be at most 1000")
             }
             Fault::ResetLinks { links, .. }
@@ -888,7 +890,7 @@ mod tests {
             }
         }
 
-        assert_eq!(classes.len(), 58, "{classes:?}");
+        assert_eq!(classes.len(), 59, "{classes:?}");
     }
 
     #[test]

@@ -48,6 +48,9 @@ pub fn counts(totals: &Totals, coverage: &Coverage) -> String {
     for (point, _) in coverage::ALL {
         text += &format!("  point {point:48} {:6} seeds\n", coverage.count(point));
     }
+    for (label, count) in coverage.errors() {
+        text += &format!("  error {label:48} {count:6} seeds\n");
+    }
 
     let faults: Vec<_> =
         totals.faults_by_kind.keys().map(|kind| fault_row(totals, *kind)).collect();

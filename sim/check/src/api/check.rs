@@ -3,6 +3,7 @@
 use super::{headers, images, leases, locks, members, order, restores, staleness, watch};
 use crate::causes::conditions::Conditions;
 use crate::coverage::Coverage;
+use crate::errors::{Moment, name_of};
 use crate::explanation::describe_entry;
 use crate::generator::{SHARED_ROLES, UNIQUE};
 use crate::guarantee::{DETAILS, Guarantee, Verdict, Violation, ensure, fail};
@@ -49,6 +50,7 @@ pub fn check(
         members::check(history, call)?;
         record_coverage(&model, call, coverage);
     }
+    record_moments(history, &model, coverage);
     checker.check_applied_at_most_once()?;
     checker.check_alarms(coverage)?;
 
@@ -150,6 +152,31 @@ fn record_coverage(model: &Model, call: &Call, coverage: &mut Coverage) {
         let exists = |state: &State| state.auth.users.contains_key(&login.name);
         if exists(first) && states.last().is_some_and(exists) && !states.iter().all(exists) {
             coverage.reach("user name reused during a login");
+        }
+    }
+}
+
+/// Records whether the writes that failed with an ambiguous error have taken effect.
+fn record_moments(history: &History, model: &Model, coverage: &mut Coverage) {
+    let logged = model.writes.values().filter_map(|write| unique_value(&write.request));
+    let logged = BTreeSet::from_iter(logged);
+    let mut attempts: BTreeMap<Bytes, Vec<&Call>> = BTreeMap::new();
+    for call in &history.calls {
+        if let Some(value) = unique_value(&call.request) {
+            attempts.entry(value).or_default().push(call);
+        }
+    }
+
+    // With several attempts, it is unknown which one the entry is from.
+    for (value, calls) in attempts {
+        if let [call] = calls[..]
+            && let Some(text) = call.error()
+            && let Some(error) = detcd_proto::from_message(text)
+            && !has_no_effect(text)
+        {
+            let is_applied = logged.contains(&value);
+            let moment = if is_applied { Moment::AfterEffect } else { Moment::BeforeEffect };
+            coverage.record_error(call.request.name(), name_of(&error), moment);
         }
     }
 }

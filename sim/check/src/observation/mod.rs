@@ -6,6 +6,7 @@ pub mod samples;
 pub use facts::{Configuration, DurableEntry, Fact};
 
 use crate::causes::Cause;
+use crate::errors::Moment;
 use crate::guarantee::Guarantee;
 use crate::history::calls::Response;
 use crate::history::{self, Call, Context, History, Image, LockHold, Restore, Stream};
@@ -88,6 +89,8 @@ pub enum Observation<'a> {
     Forcing,
     /// Such a start, which began at `since`, was accepted.
     Forced { member: usize, since: Nanos },
+    /// A fault has failed a call of the RPC `name` between two members.
+    PeerCallFailed { name: &'static str, moment: Moment },
     /// A cause affects `members` until it has `CauseEnded`.
     CauseBegan { cause: Cause, members: MemberSet },
     /// A cause no longer affects `members`.

@@ -1,8 +1,8 @@
 //! Connection resets: in-flight requests are lost, and both ends are notified.
 //!
 //! madsim's tonic has no resets, so calls to a member's peer port go through this service, which
-//! drops them when the member's connections are reset. It also injects bit flips and snapshot
-//! transfer faults. TCP connections, which all clients use, are reset by `sockets::reset`.
+//! drops them when the member's connections are reset. It also injects bit flips, failed calls and
+//! snapshot transfer faults. TCP connections, which all clients use, are reset by `sockets::reset`.
 
 use crate::event_log::SharedEventLog;
 use detcd_env::locks::{Mutex, MutexGuard};
@@ -16,7 +16,9 @@ use futures::{StreamExt, TryStreamExt};
 use prost::Message;
 use sim_check::causes::Cause;
 use sim_check::causes::ledger::ALL;
+use sim_check::errors::Moment;
 use sim_check::observation::Observation;
+use sim_machine::random::SimRng;
 use sim_machine::time::Nanos;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -50,6 +52,8 @@ struct QueuedFaults {
     transfers: VecDeque<TransferFault>,
     /// The bit to flip in the next message that carries log entries.
     flip: Option<usize>,
+    /// The share of unary calls that fail, per mille, and the random stream that picks them.
+    failing_calls: Option<(u64, SimRng)>,
 }
 
 /// A fault of one snapshot transfer.
@@ -70,6 +74,18 @@ impl TrafficFaults {
     /// of the message.
     pub fn add_flip(&self, bit: usize) {
         self.lock().flip = Some(bit);
+    }
+
+    /// Makes a share of the unary calls fail, or with `None` no call.
+    pub fn fail_calls(&self, failing_calls: Option<(u64, SimRng)>) {
+        self.lock().failing_calls = failing_calls;
+    }
+
+    /// When the next unary call fails, if it does.
+    fn next_failure(&self) -> Option<Moment> {
+        let mut faults = self.lock();
+        let (per_mille, rng) = faults.failing_calls.as_mut()?;
+        rng.chance(*per_mille).then(|| *rng.pick(&[Moment::BeforeEffect, Moment::AfterEffect]))
     }
 
     /// Drops all queued faults.
@@ -236,6 +252,25 @@ impl ResettablePeer {
         stalling.boxed()
     }
 
+    /// Like `serve`, but a fault may lose the request or the response of the RPC `name`.
+    async fn serve_unary<T>(
+        &self,
+        name: &'static str,
+        call: impl Future<Output = RpcResult<T>>,
+    ) -> RpcResult<T> {
+        let Some(moment) = self.traffic_faults.next_failure() else {
+            return self.serve(call).await;
+        };
+        if moment == Moment::AfterEffect {
+            self.serve(call).await?;
+        }
+
+        let member = self.member;
+        self.event_log.line(format_args!("a call of {name} on m{member} fails {moment}"));
+        self.event_log.observe(Observation::PeerCallFailed { name, moment });
+        Err(reset())
+    }
+
     /// Serves a call, unless its connection is reset or the port goes silent first.
     async fn serve<T>(&self, call: impl Future<Output = RpcResult<T>>) -> RpcResult<T> {
         let mut call = std::pin::pin!(self.event_log.unless_reset(self.member, call));
@@ -293,25 +328,25 @@ impl Peer for ResettablePeer {
         &self,
         request: Request<pb::LeaseRenewRequest>,
     ) -> RpcResult<pb::LeaseRenewResponse> {
-        self.serve(self.service.lease_renew(request)).await
+        self.serve_unary("LeaseRenew", self.service.lease_renew(request)).await
     }
 
     async fn lease_time_to_live(
         &self,
         request: Request<pb::PeerLeaseTimeToLiveRequest>,
     ) -> RpcResult<pb::PeerLeaseTimeToLiveResponse> {
-        self.serve(self.service.lease_time_to_live(request)).await
+        self.serve_unary("LeaseTimeToLive", self.service.lease_time_to_live(request)).await
     }
 
     async fn change_members(
         &self,
         request: Request<pb::ChangeMembersRequest>,
     ) -> RpcResult<pb::ChangeMembersResponse> {
-        self.serve(self.service.change_members(request)).await
+        self.serve_unary("ChangeMembers", self.service.change_members(request)).await
     }
 
     async fn info(&self, request: Request<pb::InfoRequest>) -> RpcResult<pb::InfoResponse> {
-        self.serve(self.service.info(request)).await
+        self.serve_unary("Info", self.service.info(request)).await
     }
 
     type FetchSnapshotStream = Chunks;
@@ -370,13 +405,13 @@ impl Peer for ResettablePeer {
         &self,
         request: Request<pb::StateHashRequest>,
     ) -> RpcResult<pb::StateHashResponse> {
-        self.serve(self.service.state_hash(request)).await
+        self.serve_unary("StateHash", self.service.state_hash(request)).await
     }
 
     async fn fetch_values(
         &self,
         request: Request<pb::FetchValuesRequest>,
     ) -> RpcResult<pb::FetchValuesResponse> {
-        self.serve(self.service.fetch_values(request)).await
+        self.serve_unary("FetchValues", self.service.fetch_values(request)).await
     }
 }

@@ -58,7 +58,7 @@ macro_rules! faults_of {
     ) };
     (Network) => { $crate::faults_of!(@
         Delay Loss ResetConnections AbortSnapshotTransfer StallSnapshotTransfer SlowLinks
-        FlipInTransit AcceptError AddressReuse LagMember WrongToken
+        FlipInTransit FailPeerCalls AcceptError AddressReuse LagMember WrongToken
     ) };
     (Crash) => { $crate::faults_of!(@
         Kill PowerCut PowerCutAll RollingRestart CrashAtDiskOperation

@@ -171,6 +171,10 @@ impl Report {
         if !missing.is_empty() {
             bail!("coverage points that were never reached: {}", missing.join(", "));
         }
+        let missing = self.coverage.missing_errors();
+        if !missing.is_empty() {
+            bail!("errors that no call returned: {}", missing.join(", "));
+        }
         Ok(())
     }
 }
