@@ -24,8 +24,8 @@ pub enum Guarantee {
     /// a quorum of disks.
     CommittedIsDurable,
     /// All members apply the same configurations, one change at a time. A removed member never
-    /// comes back, and a learner has at least 90% of the log when it is promoted. After a disaster
-    /// recovery, former members stay out of the new cluster.
+    /// comes back, and a learner has at least 90% of the log when it is promoted. A forced start
+    /// removes all other members.
     MembershipSafety,
     /// StatefulSet pods never bootstrap a second cluster while a volume holds data from the first.
     OneCluster,

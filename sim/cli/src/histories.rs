@@ -36,8 +36,7 @@ pub(crate) fn write(plans: Plans, first: u64, seeds: u64, dir: &Path) -> anyhow:
         // The independent checker only supports plain workloads.
         let mut plan = plans.generate(seed);
         plan.workload = plan.workload.plain();
-        // These lose writes by design, so their histories are not linearizable.
-        plan.disaster = None;
+        // Such a run loses writes by design, so its history is not linearizable.
         if plan.world == World::MajorityDataLoss {
             continue;
         }

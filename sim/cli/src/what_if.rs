@@ -165,7 +165,6 @@ fn only_faults(plan: &Plan) -> Plan {
         checks: Vec::new(),
         required_coverage: Vec::new(),
         expect: None,
-        disaster: None,
         ..plan.clone()
     }
 }

@@ -104,7 +104,7 @@ impl SharedEventLog {
             event_log: Arc::new(Mutex::new(event_log)),
             start: Instant::now(),
             violation_signal: Arc::new(Signal::new(false)),
-            resets: Arc::new((0..plan.slots_with_disaster()).map(|_| Signal::new(0)).collect()),
+            resets: Arc::new((0..plan.replacement_slots().end).map(|_| Signal::new(0)).collect()),
         }
     }
 

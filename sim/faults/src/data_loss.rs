@@ -116,7 +116,7 @@ async fn force(cluster: &Cluster, member: usize, down_ms: u64) {
 
     let since = event_log.now();
     let boot = cluster.boots(member) + 1;
-    event_log.observe(Observation::Forcing);
+    event_log.observe(Observation::Forcing { member });
     cluster.set_forces_new_cluster(member, true);
     drop(down);
     cluster.set_forces_new_cluster(member, false);
@@ -125,6 +125,7 @@ async fn force(cluster: &Cluster, member: usize, down_ms: u64) {
     let is_current = || cluster.boots(member) == boot;
     let has_ended = || !is_current() || cluster.server(member).is_some();
     if wait_until(cluster, cluster.phase_end(), ms(5), has_ended).await.is_some() && is_current() {
+        cluster.state(member).is_forced = true;
         event_log.observe(Observation::Forced { member, since });
     }
 }

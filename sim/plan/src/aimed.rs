@@ -11,7 +11,7 @@ impl Plan {
     /// Generates a `safety` plan with at least one of the chosen faults, and no others. `members`
     /// overrides the cluster size, and must be at least [`FaultChoice::members_min`].
     ///
-    /// The plan has no post-heal checks, disaster, host names or archiver, because each of those
+    /// The plan has no post-heal checks, host names or archiver, because each of those
     /// injects its own faults.
     pub fn aimed(seed: u64, size: Size, faults: FaultChoice, members: Option<usize>) -> Plan {
         let mode = Mode::Safety;
@@ -63,7 +63,7 @@ mod tests {
 
                 generated.extend(plan.all_actions().map(|action| action.fault.kind()));
                 assert!(plan.actions.iter().any(|action| action.after.is_none()), "{plan:?}");
-                assert!(plan.checks.is_empty() && plan.disaster.is_none(), "{plan:?}");
+                assert!(plan.checks.is_empty(), "{plan:?}");
                 assert!(plan.options.host_names.is_none() && !plan.workload.archiver, "{plan:?}");
                 assert!(!(plan.changes_members() && plan.has_fault(|it| it.kind() == Corruption)));
                 assert!(members.is_none_or(|members| members == plan.options.members));

@@ -70,7 +70,7 @@ fn range(field: &str, slots: i64) -> RangeInclusive<i64> {
         "sector_bytes" => 512..=1 << 16,
         "value_bytes" | "written_bytes" => 0..=64 << 20,
         "quotas" => -1..=1 << 40,
-        "times" | "requests" | "missed_writes" => 0..=100_000,
+        "times" | "requests" => 0..=100_000,
         "watchers" | "lock_waiters" | "backups" => 0..=1_000,
         _ if field.ends_with("clients") => 0..=1_000,
         _ if field.ends_with("_per_mille") => 0..=1_000,

@@ -26,6 +26,10 @@ impl Plan {
         let copied_at_ms = rng.between(1_500, 3_000);
         let copy = |member| Fault::Rollback { target: Target::Member(member) };
         plan.actions.extend((0..3).map(|member| Action::at(copied_at_ms, copy(member))));
+        if rng.chance(200) {
+            let learner = Fault::AddMember { slot: 3, learner: true, promote: false };
+            plan.actions.push(Action::at(copied_at_ms, learner));
+        }
 
         let first_loss_ms = copied_at_ms + rng.between(500, 2_000);
         let rounds = if rng.chance(300) { 2 } else { 1 };
@@ -34,8 +38,8 @@ impl Plan {
             let at_ms = first_loss_ms + round * ROUND_MS;
             plan.actions.extend(generate_loss(&mut rng).map(|fault| Action::at(at_ms, fault)));
         }
-        if rounds == 1 && plan.loses_disk(DiskLoss::Restored) {
-            plan.checks.push(PostHealCheck::Rejoin);
+        if rounds == 1 && plan.has_fault(renews_cluster) {
+            plan.checks.push(PostHealCheck::Recovery);
         }
 
         // The power cut may interrupt a repair.
@@ -44,10 +48,13 @@ impl Plan {
         plan.add_background_faults();
         plan
     }
+}
 
-    fn loses_disk(&self, wanted: DiskLoss) -> bool {
-        self.has_fault(|fault| matches!(fault, Fault::LoseDisk { loss, .. } if *loss == wanted))
-    }
+fn renews_cluster(fault: &Fault) -> bool {
+    matches!(
+        fault,
+        Fault::LoseDisk { loss: DiskLoss::Restored, .. } | Fault::ForceNewCluster { .. }
+    )
 }
 
 /// Simultaneous faults, one for each member.
@@ -57,7 +64,7 @@ fn generate_loss(rng: &mut SimRng) -> [Fault; 3] {
     rng.shuffle(&mut targets);
     let [first, second, third] = targets;
 
-    match rng.weighted(&[6, 2, 2]) {
+    match rng.weighted(&[5, 2, 3]) {
         // Two members return first, and may begin another history before the third one does.
         0 => {
             let losses = [Reverted, Reverted, Reverted, Wiped, Damaged, Damaged];

@@ -12,6 +12,7 @@ pub use kind::FaultKind;
 use instance::InstanceFault;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sim_machine::random::SimRng;
+use strum::IntoStaticStr;
 
 /// One fault, with the time at which it begins. The fault itself says how long it lasts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,8 +128,9 @@ impl Damage {
 /// - With membership changes, a quorum always keeps its disks, and nothing is corrupted.
 /// - `rollback` needs `checks = ["rollback"]`, and `greedy` needs a low memory limit.
 /// - Power failures lose only unsynced data, so they may hit all members together.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]
 #[serde(tag = "fault", rename_all = "kebab-case", deny_unknown_fields)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Fault {
     // --- network ---
     /// Cuts the links between the target and all other members.
@@ -474,85 +476,6 @@ impl Fault {
 
     /// The name of the fault's class. Faults are switched on, counted and printed by class.
     pub fn class(&self) -> &'static str {
-        match self {
-            Fault::Isolate { .. } => "isolate",
-            Fault::CutLinks { .. } => "cut-links",
-            Fault::ResetLinks { .. } => "reset-links",
-            Fault::Flap { .. } => "flap",
-            Fault::Delay { .. } => "delay",
-            Fault::Loss { .. } => "loss",
-            Fault::CutClients { .. } => "cut-clients",
-            Fault::ResetConnections { .. } => "reset-connections",
-            Fault::Lag { .. } => "lag",
-            Fault::StaleLeader { .. } => "stale-leader",
-            Fault::LateResponses { .. } => "late-responses",
-            Fault::IsolateAfterTransfer { .. } => "isolate-after-transfer",
-            Fault::AbortSnapshotTransfer { .. } => "abort-snapshot-transfer",
-            Fault::StallSnapshotTransfer { .. } => "stall-snapshot-transfer",
-            Fault::SlowLinks { .. } => "slow-links",
-            Fault::FlipInTransit { .. } => "flip-in-transit",
-            Fault::FailPeerCalls { .. } => "fail-peer-calls",
-            Fault::AcceptError { .. } => "accept-error",
-            Fault::AddressReuse { .. } => "address-reuse",
-            Fault::Terminate { .. } => "terminate",
-            Fault::LogOutage { .. } => "log-outage",
-            Fault::Upgrade { .. } => "upgrade",
-            Fault::WrongToken { .. } => "wrong-token",
-            Fault::Kill { .. } => "kill",
-            Fault::PowerCut { .. } => "power-cut",
-            Fault::PowerCutAll { .. } => "power-cut-all",
-            Fault::Pause { .. } => "pause",
-            Fault::SlowSteps { .. } => "slow-steps",
-            Fault::Freeze { .. } => "freeze",
-            Fault::Rollback { .. } => "rollback",
-            Fault::RollingRestart { .. } => "rolling-restart",
-            Fault::CrashAtDiskOperation { .. } => "crash-at-disk-operation",
-            Fault::FsyncStall { .. } => "fsync-stall",
-            Fault::FsyncSlow { .. } => "fsync-slow",
-            Fault::ReadStall { .. } => "read-stall",
-            Fault::DataStall { .. } => "data-stall",
-            Fault::DiskFreeze { .. } => "disk-freeze",
-            Fault::WriteError { .. } => "write-error",
-            Fault::FsyncError { .. } => "fsync-error",
-            Fault::FsyncDataLoss { .. } => "fsync-data-loss",
-            Fault::DiskError(_) => "disk-error",
-            Fault::NoSpace { .. } => "no-space",
-            Fault::BitRot { .. } => "bit-rot",
-            Fault::ReadError { .. } => "read-error",
-            Fault::FailingReads { .. } => "failing-reads",
-            Fault::CorruptWal { .. } => "corrupt-wal",
-            Fault::MisdirectedWrite { .. } => "misdirected-write",
-            Fault::CorruptMemory { .. } => "corrupt-memory",
-            Fault::CorruptDataFile { .. } => "corrupt-data-file",
-            Fault::CorruptStoredValue { .. } => "corrupt-stored-value",
-            Fault::CorruptIncomingSnapshot { .. } => "corrupt-incoming-snapshot",
-            Fault::CorruptOutgoingSnapshot { .. } => "corrupt-outgoing-snapshot",
-            Fault::CorruptCheckpoints { .. } => "corrupt-checkpoints",
-            Fault::CorruptAfterWalRelease { .. } => "corrupt-after-wal-release",
-            Fault::ClockRate { .. } => "clock-rate",
-            Fault::ClockJump { .. } => "clock-jump",
-            Fault::TransferLeader { .. } => "transfer-leader",
-            Fault::Burst { .. } => "burst",
-            Fault::Greedy { .. } => "greedy",
-            Fault::DelayRequest(_) => "delay-request",
-            Fault::DelayResponse(_) => "delay-response",
-            Fault::LoseResponse(_) => "lose-response",
-            Fault::BreakWatch(_) => "break-watch",
-            Fault::WithholdRenewals(_) => "withhold-renewals",
-            Fault::PauseInstance(_) => "pause-instance",
-            Fault::KillInstance(_) => "kill-instance",
-            Fault::PartitionInstance(_) => "partition-instance",
-            Fault::LagMember { .. } => "lag-member",
-            Fault::Compact {} => "compact",
-            Fault::AddMember { .. } => "add-member",
-            Fault::UpdateMember { .. } => "update-member",
-            Fault::RemoveMember { .. } => "remove-member",
-            Fault::ReplaceMember { .. } => "replace-member",
-            Fault::LoseDisk { .. } => "lose-disk",
-            Fault::ForceNewCluster { .. } => "force-new-cluster",
-            Fault::ReplaceVolume { .. } => "replace-volume",
-            Fault::Scale { .. } => "scale",
-            Fault::ApiServerOutage { .. } => "api-server-outage",
-        }
+        self.into()
     }
 }

@@ -30,5 +30,5 @@ pub mod spelling;
 mod statefulset;
 mod world;
 
-pub use plan::{Disaster, Expectation, InvalidPlan, Plan};
+pub use plan::{Expectation, InvalidPlan, Plan};
 pub use world::{PODS_MAX, World};

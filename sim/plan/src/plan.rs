@@ -55,8 +55,6 @@ pub struct Plan {
     pub condition: Option<Degradation>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub second_phase: Option<Phase>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub disaster: Option<Disaster>,
     /// A scenario's script injects the faults. Plan files cannot set this.
     #[serde(skip)]
     pub is_scripted: bool,
@@ -88,7 +86,6 @@ impl Default for Plan {
             actions: Vec::new(),
             condition: None,
             second_phase: None,
-            disaster: None,
             is_scripted: false,
             is_endless: false,
             spare_members: 0,
@@ -156,9 +153,6 @@ pub enum InvalidPlan {
     /// The world would ignore a part of the plan, or could not run it.
     #[error("a plan with this `world` must have {0}")]
     UnsupportedByWorld(&'static str),
-    /// The disaster's survivor is not an initial member.
-    #[error("`survivor` must be below `members`")]
-    NoSurvivor,
     /// A field of an action has a value with which the fault is impossible.
     #[error("in the action at {at_ms} ms, {rule}")]
     ImpossibleFault {
@@ -175,59 +169,6 @@ pub enum InvalidPlan {
     InvalidCondition(&'static str),
     #[error("this `condition` needs a `duration_ms` of at least {0}")]
     TooShortForCondition(u64),
-}
-
-/// The last part of some runs, after the checks of the healed cluster: a majority loses its disks,
-/// and an operator makes a new cluster from one remaining member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Disaster {
-    pub survivor: usize,
-    /// The number of writes that the survivor misses because it is cut off.
-    pub missed_writes: u64,
-    /// A learner was added just before and never started.
-    pub learner: bool,
-    /// A voter was added while one of five members was down, and never started.
-    pub grows: bool,
-    /// An operator tries to remove a healthy member while only a bare quorum is running.
-    #[serde(default)]
-    pub shrinks: bool,
-    /// How many other members come back with their old disks; never a majority.
-    pub returning_members: usize,
-    /// The power fails before the survivor restarts without `--force-new-cluster`.
-    pub power_cut: bool,
-}
-
-impl Disaster {
-    /// Generates a disaster for some seeds. There is none if memory gets corrupted, if members come
-    /// and go, or if quotas may leave no space for a write.
-    fn generate(plan: &Plan, size: Size) -> Option<Disaster> {
-        let heals_all = matches!(plan.mode, Mode::Safety | Mode::CrashAndCorrupt);
-        if !heals_all || plan.options.members <= 1 {
-            return None;
-        }
-        if plan.changes_members() || plan.corrupts_memory() || !plan.options.quotas.is_empty() {
-            return None;
-        }
-
-        // Most large safety plans change the membership and are excluded above, so use a high
-        // probability for the rest.
-        let per_mille = if plan.mode == Mode::Safety && size == Size::Large { 600 } else { 120 };
-        let mut rng = SimRng::new(plan.seed, "disaster");
-        if !rng.chance(per_mille) {
-            return None;
-        }
-
-        Some(Disaster {
-            survivor: rng.below(plan.options.members as u64) as usize,
-            missed_writes: rng.below(6),
-            learner: rng.chance(300),
-            grows: rng.chance(500),
-            returning_members: rng.below(3) as usize,
-            power_cut: rng.chance(500),
-            shrinks: rng.chance(500),
-        })
-    }
 }
 
 impl Plan {
@@ -260,9 +201,8 @@ impl Plan {
         plan.checks = plan.pick_checks(size);
 
         // The scripts that run after healing send large requests, and do not retry them.
-        let has_script = !plan.checks.is_empty() || plan.disaster.is_some();
         plan.options.thresholds.short_timeouts =
-            !has_script && SimRng::new(seed, "timeouts").chance(500);
+            plan.checks.is_empty() && SimRng::new(seed, "timeouts").chance(500);
 
         // `Fault::Rollback` only copies a disk. It is useless without the check that restores it.
         if !plan.checks.contains(&PostHealCheck::Rollback) {
@@ -308,20 +248,14 @@ impl Plan {
         }
     }
 
-    /// Generates the timed faults, whether the run ends with the loss of a majority (`Disaster`),
-    /// and the DNS faults.
+    /// Generates the timed faults and the DNS faults.
     fn generate_actions(&mut self, size: Size) {
         let Plan { seed, mode, duration_ms, .. } = *self;
         let context =
             PlanContext { seed, mode, size, duration_ms, is_dense: false, options: &self.options };
         self.actions = nemesis::generate(&context);
-        self.disaster = Disaster::generate(self, size);
-
-        // The script of a disaster works only with IP addresses.
-        if self.disaster.is_none() {
-            self.options.host_names =
-                HostNames::generate(seed, mode, self.options.election_ms, duration_ms);
-        }
+        self.options.host_names =
+            HostNames::generate(seed, mode, self.options.election_ms, duration_ms);
     }
 
     /// Picks the checks that run after healing: at most one for a small plan. The faults must have
@@ -336,10 +270,8 @@ impl Plan {
             }
         }
 
-        // A small plan has time for one check or for a disaster.
         if size == Size::Small {
-            let checks_max = if self.disaster.is_some() { 0 } else { 1 };
-            checks.truncate(checks_max);
+            checks.truncate(1);
         }
         checks
     }
@@ -376,12 +308,11 @@ impl Plan {
                 let has_large_window = window.keep_entries >= 30 && window.keep_bytes >= 1 << 20;
                 can_lose_one && accepts_all_writes && takes_large_requests && has_large_window
             }
-            Copies => {
-                // A member moves by changing its port, which a disaster's script does not expect.
-                let can_move = options.host_names.is_none() && self.disaster.is_none();
-                can_lose_one && accepts_all_writes && can_move
+            // These use IP addresses.
+            Copies | QuorumGuard => {
+                can_lose_one && accepts_all_writes && options.host_names.is_none()
             }
-            Rejoin => self.world == World::MajorityDataLoss,
+            Recovery => self.world == World::MajorityDataLoss,
             LostVolumes => self.world == World::StatefulSet,
         }
     }
@@ -431,7 +362,6 @@ impl Plan {
         plan.workload = Workload { clients: 1, operations: 300, ..plan.workload.plain() };
         plan.second_phase = None;
         plan.actions.clear();
-        plan.disaster = None;
         plan.checks.clear();
         plan
     }
@@ -460,12 +390,6 @@ impl Plan {
         let may_destroy_a_log = self.has_fault(|fault| fault.kind() == FaultKind::Corruption);
         let minority = if may_destroy_a_log { (self.options.members - 1) / 2 } else { 0 };
         self.slots()..self.slots() + minority
-    }
-
-    /// The number of slots, including the replacements, and the learner and the voter that a
-    /// `Disaster` may add but never starts.
-    pub fn slots_with_disaster(&self) -> usize {
-        self.replacement_slots().end + if self.disaster.is_some() { 2 } else { 0 }
     }
 
     /// Whether members are added, updated, removed or replaced.
@@ -567,9 +491,6 @@ impl Plan {
         if self.workload.weights == Weights::default() {
             return Err(InvalidPlan::NoRequests);
         }
-        if self.disaster.is_some_and(|disaster| disaster.survivor >= options.members) {
-            return Err(InvalidPlan::NoSurvivor);
-        }
         if options.apply_step_keys == 0 {
             return Err(InvalidPlan::Zero("apply_step_keys"));
         }
@@ -588,6 +509,7 @@ impl Plan {
             World::StatefulSet => &[
                 (options.members <= PODS_MAX, "at most five members"),
                 (options.flags.contains_key("statefulset"), "the flag `statefulset`"),
+                (!self.changes_members(), "no membership changes by an operator"),
             ],
             World::Store => &[
                 (self.all_actions().next().is_none(), "no actions"),
@@ -596,10 +518,7 @@ impl Plan {
                 (self.duration_ms >= 100, "a `duration_ms` of at least 100"),
             ],
         };
-        let common = [
-            (!workload.users, "no users"),
-            (!self.changes_members() && self.disaster.is_none(), "no changes by an operator"),
-        ];
+        let common = [(!workload.users, "no users")];
 
         match rules.iter().chain(&common).find(|(holds, _)| !holds) {
             Some((_, rule)) => Err(InvalidPlan::UnsupportedByWorld(rule)),
@@ -897,7 +816,7 @@ mod tests {
     fn small_plans_cover_all_post_heal_checks_with_at_most_one_each() {
         let mut generated: BTreeSet<&PostHealCheck> = BTreeSet::new();
         for plan in SMALL_PLANS.iter() {
-            assert!(plan.checks.len() + usize::from(plan.disaster.is_some()) <= 1, "{plan:?}");
+            assert!(plan.checks.len() <= 1, "{plan:?}");
 
             let copies_a_disk = plan.has_fault(|fault| matches!(fault, Fault::Rollback { .. }));
             assert_eq!(copies_a_disk, plan.checks.contains(&PostHealCheck::Rollback), "{plan:?}");

@@ -5,10 +5,14 @@
 use crate::options::Options;
 use PostHealCheck::*;
 use serde::{Deserialize, Serialize};
+use strum::IntoStaticStr;
 
 /// A post-heal check. A plan's checks run in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr,
+)]
 #[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
 pub enum PostHealCheck {
     LeaseFailover,
     Rollback,
@@ -17,12 +21,14 @@ pub enum PostHealCheck {
     LargeKeyspace,
     CatchUp,
     Copies,
-    Rejoin,
+    QuorumGuard,
+    Recovery,
     LostVolumes,
 }
 
 /// Per-mille probability that an eligible small plan runs each check.
-pub(crate) const SHARES: [(PostHealCheck, u64); 7] = [
+pub(crate) const SHARES: [(PostHealCheck, u64); 8] = [
+    (QuorumGuard, 100),
     (LeaseFailover, 60),
     (Rollback, 1000),
     (WrongUrls, 40),
@@ -38,17 +44,7 @@ pub(crate) const DENSE_SHARES: [(PostHealCheck, u64); 2] = [(CatchUp, 500), (Cop
 impl PostHealCheck {
     /// Its name in a plan.
     pub fn name(self) -> &'static str {
-        match self {
-            LeaseFailover => "lease-failover",
-            Rollback => "rollback",
-            WrongUrls => "wrong-urls",
-            Space => "space",
-            LargeKeyspace => "large-keyspace",
-            CatchUp => "catch-up",
-            Copies => "copies",
-            Rejoin => "rejoin",
-            LostVolumes => "lost-volumes",
-        }
+        self.into()
     }
 
     /// Describes the check for the timeline.
@@ -61,7 +57,8 @@ impl PostHealCheck {
             LargeKeyspace => "20,000 keys are written, read and deleted",
             CatchUp => "a follower misses many writes, and the leader dies as it returns",
             Copies => "a clone of a member starts, or the old directory of a moved member",
-            Rejoin => "the members that were not restored are wiped, and join those that were",
+            QuorumGuard => "members are removed and added while others are down",
+            Recovery => "the operator completes a restore or a forced start",
             LostVolumes => "all pods but one lose their volumes",
         }
     }

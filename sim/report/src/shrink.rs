@@ -193,14 +193,12 @@ impl Search<'_> {
         }
     }
 
-    /// Tries the plan without its second phase, without each post-heal check, and without its final
-    /// loss of a majority (`disaster`).
+    /// Tries the plan without its second phase, and without each post-heal check.
     fn drop_steps_after_healing(&mut self) {
         self.attempt_change(|plan| plan.second_phase = None);
         for check in self.best.checks.clone() {
             self.attempt_change(|plan| plan.checks.retain(|other| *other != check));
         }
-        self.attempt_change(|plan| plan.disaster = None);
     }
 
     fn drop_actions(&mut self) {
@@ -235,8 +233,6 @@ impl Search<'_> {
             let mut plan = self.best.clone();
             plan.options.members = members;
             plan.options.clock_rates.truncate(members);
-            plan.disaster =
-                plan.disaster.filter(|disaster| members > 1 && disaster.survivor < members);
             for action in &mut plan.actions {
                 if let Fault::CutLinks { links, .. } = &mut action.fault {
                     links.retain(|(from, to)| *from < members && *to < members);

@@ -55,7 +55,7 @@ fn assert_listed(fixed: BTreeSet<String>, kind: fn(Group) -> Vec<String>) {
     );
 }
 
-/// Startup settings for the last initial member, an added member, a disaster survivor and a process
+/// Startup settings for the last initial member, an added member, a forced start and a process
 /// with a wrong token.
 fn starts(plan: &Plan) -> Vec<Start> {
     let options = &plan.options;
@@ -79,9 +79,10 @@ fn starts(plan: &Plan) -> Vec<Start> {
     };
     let first = start(options.members - 1);
     let has_impostor = plan.actions.iter().any(|action| action.fault.class() == "wrong-token");
+    let is_forced = plan.actions.iter().any(|action| action.fault.class() == "force-new-cluster");
     let others = [
         (plan.slots() > options.members).then(|| start(options.members)),
-        plan.disaster.map(|_| Start { forces_new_cluster: true, ..first.clone() }),
+        is_forced.then(|| Start { forces_new_cluster: true, ..first.clone() }),
         has_impostor.then(|| Start { token: "another", ..first.clone() }),
     ];
     others.into_iter().flatten().chain([first]).collect()
@@ -94,6 +95,7 @@ fn generated_settings() -> Vec<(Options, Flags)> {
         starts.map(move |start| (plan.options.clone(), flags(&plan.options, &start)))
     };
     let plans = (0..PLANS).map(|seed| Plan::generate(seed, None));
+    let plans = plans.chain((0..20).map(Plan::majority_data_loss));
     plans.chain([Plan::statefulset(0)]).flat_map(of_plan).collect()
 }
 

@@ -97,8 +97,8 @@ pub(crate) const TABLE: &[Row] = &[
     row::<exits::Exits>(FORKED, &[CleanExit]),
     row::<kept_data::KeptData>(FORKED, &[RepairKeepsData]),
     row::<forks::Forks>(FORKED, &[
-        ForksStayApart, FreshRevisions, LogMatching, StateMachineSafety, ApiModel, Unique, Reliable,
-        Bookmarkable, PrevKv, BackupIsExact, CheckpointIsExact,
+        ForksStayApart, FreshRevisions, LogMatching, StateMachineSafety, MembershipSafety, ApiModel,
+        Unique, Reliable, Bookmarkable, PrevKv, BackupIsExact, CheckpointIsExact,
     ]),
 
     row::<model::Model>(MODELED, &[

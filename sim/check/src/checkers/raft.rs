@@ -100,7 +100,7 @@ impl Checker for Raft {
                 if let Some(guarantee) = exercised_by(fact) {
                     run.coverage.mark_exercised(guarantee);
                 }
-                if log.excludes(member) { Ok(()) } else { self.record(run.view, member, fact) }
+                self.record(run.view, member, fact)
             }
             Observation::Disks(images) => self.check_durable(log, images),
             Observation::Restored { .. } => {
@@ -136,7 +136,6 @@ impl Raft {
     fn record(&mut self, view: &View, member: usize, fact: Fact) -> Verdict {
         let log = &view.log;
         match fact {
-            Fact::Forced { index } => self.handle_forced_new_cluster(member, index),
             Fact::Started => self.facts(member).applied = 0,
             Fact::Damaged => self.facts(member).forget_durable_state(),
             Fact::CheckpointsCorrupted => self.facts(member).checkpoints_corrupted = true,
@@ -176,18 +175,6 @@ impl Raft {
             }
         }
         Ok(())
-    }
-
-    /// Handles `--force-new-cluster` on `member`: forgets all entries after `last_applied`.
-    fn handle_forced_new_cluster(&mut self, member: usize, last_applied: u64) {
-        self.committed.retain(|index, _| *index <= last_applied);
-        self.changes_by_commit.clear();
-        self.last_changes.clear();
-
-        // The new cluster may reuse the terms that the member has never heard of.
-        let last_term = self.facts.get(&member).map_or(0, |facts| facts.term);
-        self.leaders.retain(|term, _| *term <= last_term);
-        self.votes.retain(|(term, _), _| *term <= last_term);
     }
 
     /// Checks that the disks of a quorum hold the last committed entry, and so all entries before

@@ -70,11 +70,6 @@ pub enum Fact {
         commit: u64,
         applied: u64,
     },
-    /// The member was started with `--force-new-cluster`, after it had applied entry `index`. The
-    /// other members never return, and their later entries are lost.
-    Forced {
-        index: u64,
-    },
     /// The simulator corrupted the disk of the member, so it may have lost what it had reported as
     /// durable.
     Damaged,

@@ -86,7 +86,7 @@ pub enum Observation<'a> {
     /// A client has kept the last backup in the history, for faults to restore.
     BackupKept,
     /// A member is about to start with `--force-new-cluster`.
-    Forcing,
+    Forcing { member: usize },
     /// Such a start, which began at `since`, was accepted.
     Forced { member: usize, since: Nanos },
     /// A fault has failed a call of the RPC `name` between two members.

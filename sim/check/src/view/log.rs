@@ -22,8 +22,6 @@ pub struct ReportedLog {
     pub(crate) configurations: BTreeMap<u64, Configuration>,
     /// Index, revision and state hash after the last entry that each member applied or loaded.
     states: BTreeMap<usize, (u64, i64, u64)>,
-    /// The member that was started with `--force-new-cluster`.
-    sole_survivor: Option<usize>,
     /// The index at which the log of a cluster that was restored from a snapshot begins.
     pub(crate) restored_at: Option<u64>,
 }
@@ -60,20 +58,10 @@ impl ReportedLog {
         self.configurations.values().next_back().copied()
     }
 
-    /// The last index that `member` has applied or loaded.
-    pub fn last_applied(&self, member: usize) -> Option<u64> {
-        self.states.get(&member).map(|(index, ..)| *index)
-    }
-
     /// Whether `member` has the state that the others had at its index.
     pub fn has_agreed_state(&self, member: usize) -> bool {
         let Some(&(index, revision, state_hash)) = self.states.get(&member) else { return false };
         self.applied.get(&index).is_some_and(|recorded| recorded.has_state(revision, state_hash))
-    }
-
-    /// Whether `member` was left behind by a forced start, so that its reports are ignored.
-    pub(crate) fn excludes(&self, member: usize) -> bool {
-        self.sole_survivor.is_some_and(|survivor| survivor != member)
     }
 
     /// Whether `new` is the configuration before `index`. After installing a snapshot, a member
@@ -99,10 +87,6 @@ impl ReportedLog {
         fact: Fact,
         corruption: &mut Corruption,
     ) {
-        if self.excludes(member) {
-            return;
-        }
-
         match fact {
             Fact::Committed { index, .. } => self.commit_index = self.commit_index.max(index),
             Fact::Applied { index, term, revision, state_hash } => {
@@ -128,12 +112,6 @@ impl ReportedLog {
             }
             Fact::Members { index, configuration } if !self.repeats(index, configuration) => {
                 self.configurations.entry(index).or_insert(configuration);
-            }
-            Fact::Forced { index } => {
-                self.sole_survivor = Some(member);
-                self.commit_index = index;
-                self.applied.split_off(&(index + 1));
-                self.configurations.split_off(&(index + 1));
             }
             Fact::Damaged => {
                 self.states.remove(&member);

@@ -64,6 +64,8 @@ pub struct SlotState {
     pub joins: bool,
     /// The last fault that destroyed its data has restored a backup.
     pub is_restored: bool,
+    /// A start with `--force-new-cluster` was accepted.
+    pub is_forced: bool,
     /// The member has started successfully once, so its data directory records where the WAL is.
     pub has_started: bool,
     /// The number of tasks of the process when they were last counted.

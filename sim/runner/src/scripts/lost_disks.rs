@@ -1,12 +1,24 @@
-//! Wipes several disks at the end of a run. The checkers judge what the members do then.
+//! The last steps of runs in which a majority loses its disks. The checkers judge the results.
 
 use sim_faults::{data_loss, heal, pods};
 use sim_plan::PODS_MAX;
 use sim_scenario::{Cluster, Member, millis, secs, sleep};
 
+/// Completes the plan's restore or forced start, if it took place. The new cluster must then serve.
+pub(super) async fn recover(cluster: &Cluster) {
+    let sim = cluster.internals();
+    let forced = sim.endpoints().into_iter().find(|member| sim.state(*member).is_forced);
+    let Some(survivor) = forced else { return rejoin(cluster).await };
+
+    // The former members keep running, and must not disturb it.
+    sim.run_state().healed_members = vec![survivor];
+    sim.heal_member(survivor);
+    heal::check_that_all_serve(sim).await;
+}
+
 /// Follows the advice that members print after a backup was restored on only some of them: wipes
-/// the others, and has them join. All must then serve.
-pub(super) async fn rejoin(cluster: &Cluster) {
+/// the others, and has them join.
+async fn rejoin(cluster: &Cluster) {
     let sim = cluster.internals();
     let (restored, others): (Vec<Member>, Vec<Member>) =
         sim.endpoints().into_iter().partition(|member| sim.state(*member).is_restored);

@@ -5,10 +5,10 @@
 
 mod catch_up;
 mod copies;
-mod disaster;
 mod large_keyspace;
 mod lease_failover;
 mod lost_disks;
+mod quorum_guard;
 mod space;
 mod wrong_urls;
 
@@ -25,7 +25,7 @@ use std::time::Duration;
 
 const RETRY_PAUSE: Duration = millis(100);
 
-/// Runs the checks that the plan names, and its disaster. The history is checked in between.
+/// Runs the checks that the plan names. The history is checked in between.
 pub(crate) async fn run(cluster: &Cluster) {
     let sim = cluster.internals();
     let plan = sim.plan();
@@ -56,13 +56,10 @@ pub(crate) async fn run(cluster: &Cluster) {
     run_check(cluster, PostHealCheck::LargeKeyspace, large_keyspace::check).await;
     run_check(cluster, PostHealCheck::CatchUp, catch_up::check).await;
     run_check(cluster, PostHealCheck::Copies, copies::check).await;
-    run_check(cluster, PostHealCheck::LostVolumes, lost_disks::lose_volumes).await;
 
-    // This comes last, because it destroys the cluster.
-    if let Some(disaster) = plan.disaster {
-        let action = "a majority is lost, and one member is forced into a new cluster";
-        run_labeled(sim, "disaster", action, disaster::run(cluster, disaster)).await;
-    }
+    // These come last, because they leave the cluster incomplete.
+    run_check(cluster, PostHealCheck::QuorumGuard, quorum_guard::check).await;
+    run_check(cluster, PostHealCheck::LostVolumes, lost_disks::lose_volumes).await;
 }
 
 /// Ends a run in which a majority has lost data. Such a cluster need not recover by itself.
@@ -70,14 +67,13 @@ pub(crate) async fn run_after_data_loss(cluster: &Cluster) {
     let sim = cluster.internals();
     clients::join(sim).await;
     sim.event_log().observe(Observation::FilesAfterRepairs(&data_loss::files(sim)));
-    run_check(cluster, PostHealCheck::Rejoin, lost_disks::rejoin).await;
+    run_check(cluster, PostHealCheck::Recovery, lost_disks::recover).await;
 }
 
 /// Tells the plan's author if the checks that follow the history check do not run.
 fn note_skipped(cluster: &Cluster, reason: &str) {
     let sim = cluster.internals();
-    let has_more = sim.plan().checks.iter().any(|check| *check > PostHealCheck::Rollback);
-    if has_more || sim.plan().disaster.is_some() {
+    if sim.plan().checks.iter().any(|check| *check > PostHealCheck::Rollback) {
         let note = format!("the remaining checks are skipped: {reason}");
         sim.event_log().add_to_timeline(None, || EventKind::Note(note));
     }

@@ -13,7 +13,8 @@ use crate::checker::{Checked, Checker, Run};
 use crate::guarantee::Guarantee;
 use crate::history::calls::{Request, Response};
 use crate::history::{Call, Context, History, Image, Stream, Window};
-use crate::observation::{ExitKind, Fact, Observation};
+use crate::member_set::MemberSet;
+use crate::observation::{Configuration, ExitKind, Fact, Observation};
 use detcd_env::recorder::Event;
 use sim_machine::time::Nanos;
 use sim_plan::fault::DiskLoss;
@@ -43,6 +44,9 @@ struct Member {
     position: NodeId,
     /// The last positions of earlier processes, each with the time of its exit.
     exits: Vec<(Nanos, NodeId)>,
+    /// The members that it has last reported, and those that it had before a forced start.
+    members: MemberSet,
+    members_before_forcing: MemberSet,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -54,6 +58,8 @@ struct Disk {
     is_damaged: bool,
     /// When the disk was restored or forced into a new cluster.
     renewed_at: Option<Nanos>,
+    /// The members that a forced start had to remove.
+    excluded: MemberSet,
 }
 
 #[allow(clippy::large_enum_variant)] // Nearly all are calls, the largest variant.
@@ -88,9 +94,16 @@ impl Checker for Forks {
             }
             Observation::DiskLost { member, loss } => self.lose_disk(member, loss, run),
             Observation::Forced { member, since } => {
-                self.member(member).disk.renewed_at = Some(since);
+                let Member { disk, members_before_forcing, .. } = self.member(member);
+                disk.renewed_at = Some(since);
+                disk.excluded = *members_before_forcing & !(1 << member);
+                run.coverage.reach("forced into a new cluster");
             }
-            Observation::Forcing => self.may_fork = true,
+            Observation::Forcing { member } => {
+                self.may_fork = true;
+                let member = self.member(member);
+                member.members_before_forcing = member.members;
+            }
             Observation::BackupKept => self.kept_backup = self.last_backup,
 
             Observation::Returned { number, ref context, outcome } => {
@@ -162,6 +175,10 @@ impl Forks {
         let position = self.member(member).position;
         match fact {
             Fact::HardState { commit, .. } => self.member(member).disk.commit = commit,
+            Fact::Members { configuration, .. } => {
+                let Configuration { voters, learners, reused, .. } = configuration;
+                self.member(member).members = (voters | learners) & !reused;
+            }
             Fact::Committed { index, term, checksum } => {
                 let previous = self.tree.node(position).index;
                 if index != previous + 1 {
@@ -245,16 +262,8 @@ impl Forks {
 
     fn add_call(&mut self, call: Call, run: &mut Run<'_>) -> Checked {
         let Context { member, called_at, .. } = call.context;
-        if let Some(response @ Response::Put(_)) = call.response()
-            && let Some(renewed_at) = self.member(member).disk.renewed_at
-            && renewed_at < called_at
-        {
-            run.coverage.mark_exercised(Guarantee::FreshRevisions);
-            let used = self.tree.revision_before(renewed_at);
-            if response.revision() <= used {
-                let reason = format!("revisions up to {used} existed before its new cluster");
-                return Err(call.violation(Guarantee::FreshRevisions, &reason));
-            }
+        if let Some(Response::Put(_)) = call.response() {
+            self.check_new_cluster(&call, run)?;
         }
 
         // The leader answers these from its own state, which may be ahead of the member's.
@@ -262,6 +271,26 @@ impl Forks {
             matches!(call.request, Request::LeaseKeepAlive(_) | Request::LeaseTimeToLive(_));
         if !is_forwarded && let Some(node) = self.position_since(member, called_at) {
             self.outputs.push((node, Output::Call(call)));
+        }
+        Ok(())
+    }
+
+    /// Checks a successful put at a member that may have been restored or forced before it.
+    fn check_new_cluster(&mut self, put: &Call, run: &mut Run<'_>) -> Checked {
+        let &mut Member { disk, members, .. } = self.member(put.context.member);
+        let Some(renewed_at) = disk.renewed_at.filter(|at| *at < put.context.called_at) else {
+            return Ok(());
+        };
+
+        run.coverage.mark_exercised(Guarantee::FreshRevisions);
+        let used = self.tree.revision_before(renewed_at);
+        if put.response().is_some_and(|response| response.revision() <= used) {
+            let reason = format!("revisions up to {used} existed before its new cluster");
+            return Err(put.violation(Guarantee::FreshRevisions, &reason));
+        }
+        if members & disk.excluded != 0 {
+            let reason = format!("after a forced start, it still has the members {members:b}");
+            return Err(put.violation(Guarantee::MembershipSafety, &reason));
         }
         Ok(())
     }

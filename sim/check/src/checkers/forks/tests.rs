@@ -2,7 +2,7 @@ use crate::checkers::fixture::Fixture;
 use crate::guarantee::Guarantee;
 use crate::history::calls::Response;
 use crate::history::requests;
-use crate::observation::{Fact, Observation};
+use crate::observation::{Configuration, Fact, Observation};
 use detcd_proto::etcdserverpb::{PutRequest, PutResponse, ResponseHeader};
 use detcd_proto::raftpb;
 use detcd_proto::raftpb::request::Op;
@@ -87,4 +87,25 @@ fn forced_cluster_must_not_reuse_a_revision() {
     let number = cluster.call(1, requests::put("a", "newest".into()));
     cluster.accepts(cluster.returned(number, &put_response(3)));
     cluster.rejects(Guarantee::FreshRevisions, cluster.returned(number, &put_response(2)));
+}
+
+#[test]
+fn forced_start_must_remove_the_other_members() {
+    let has_voters = |voters| Observation::Fact {
+        member: 1,
+        fact: Fact::Members {
+            index: 1,
+            configuration: Configuration { voters, ..Default::default() },
+        },
+    };
+    let mut cluster = forked();
+    cluster.accepts(has_voters(0b111));
+    cluster.accepts(Observation::Forcing { member: 1 });
+    cluster.accepts(Observation::Forced { member: 1, since: 0 });
+    cluster.wait(1);
+    let number = cluster.call(1, requests::put("a", "newest".into()));
+
+    cluster.rejects(Guarantee::MembershipSafety, cluster.returned(number, &put_response(3)));
+    cluster.accepts(has_voters(0b010));
+    cluster.accepts(cluster.returned(number, &put_response(3)));
 }

@@ -367,35 +367,3 @@ fn commit_requires_a_quorum_of_voters() {
 
     assert_last_violates(CommittedIsDurable, &[&configurations[..], &commit].concat());
 }
-
-#[test]
-fn forced_new_cluster_resumes_from_the_applied_index() {
-    let voted = |member, vote| (member, Fact::HardState { term: 5, vote, commit: 4 });
-    let old_cluster = [
-        persisted(0, 9),
-        persisted(1, 9),
-        committed(0, 4, 1),
-        committed(0, 5, 1),
-        voted(0, 7),
-        voted(1, 7),
-    ];
-    let forced = (2, Fact::Forced { index: 4 });
-
-    // The survivor may reuse index 5 and term 5, and reports from the old members are ignored.
-    let new_cluster = [
-        leads(0, 5, 7),
-        forced,
-        persisted(2, 9),
-        committed(0, 6, 1),
-        (2, members(5, 0b100, 0, 0b11).1),
-        committed(2, 5, 2),
-        applied(2, 5, 1),
-        voted(2, 9),
-        leads(2, 5, 9),
-    ];
-    assert_accepted(&[&old_cluster[..], &new_cluster].concat());
-
-    // It must not replace an entry that it had already applied.
-    let replace_applied_entry = [forced, committed(2, 4, 2)];
-    assert_last_violates(LogMatching, &[&old_cluster[..], &replace_applied_entry].concat());
-}
