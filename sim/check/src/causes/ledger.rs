@@ -564,7 +564,13 @@ impl Ledger {
 
     /// Derives the current condition, and starts a new period if it has changed.
     fn update(&mut self) {
-        if self.members(|item| item.is_ongoing() || matches!(item.cause, Cause::CutFrom(_))) != 0 {
+        let faulty = self.members(|item| match item.cause {
+            // A spare slot or a removed member is down for good, which is no fault.
+            Cause::Down => item.is_ongoing() && item.members & self.voters != 0,
+            Cause::CutFrom(_) => true,
+            _ => item.is_ongoing(),
+        });
+        if faulty != 0 {
             self.last_fault_at = self.now;
         }
         let leadership = self.update_leadership();

@@ -111,4 +111,12 @@ mod tests {
         cluster.begin(Cause::Paused, 1);
         cluster.report(1, INSTALLED);
     }
+
+    #[test]
+    fn spare_slot_does_not_explain_a_second_snapshot() {
+        let mut cluster = in_second_transfer(10);
+        cluster.begin(Cause::Down, 4);
+
+        cluster.rejects_report(Guarantee::NoSpuriousSnapshot, 1, INSTALLED);
+    }
 }
