@@ -214,6 +214,7 @@ impl RaftCore {
             state.log.take_applicable(state.config.max_ready_bytes)
         };
         state.log.assert_invariants();
+        self.debug_assert_invariants();
 
         let current = self.soft_state();
         let soft_state = (current != self.reported).then_some(current);

@@ -65,6 +65,7 @@ mod election_timer;
 mod errors;
 mod follower;
 mod fork;
+mod invariants;
 mod leader;
 mod lineage;
 mod log;

@@ -22,6 +22,8 @@
 //! which is allowed because they are uncommitted. The in-flight write still carries the old entry
 //! 9, so it now advances `persisted` only to 8.
 
+mod invariants;
+
 use std::collections::VecDeque;
 use std::ops::RangeBounds;
 
@@ -389,6 +391,7 @@ impl Log {
         while self.conf_changes.back().is_some_and(|change| *change >= index) {
             self.conf_changes.pop_back();
         }
+        self.debug_assert_entries();
     }
 
     /// Removes the entries at these positions from memory.
@@ -548,6 +551,7 @@ impl Log {
         self.remove(..(index - self.snapshot_index) as usize);
         self.snapshot_index = index;
         self.snapshot_term = term;
+        self.debug_assert_entries();
     }
 
     /// Moves the log's start to a durable snapshot at `index` that the state machine has loaded.
@@ -588,6 +592,7 @@ impl Log {
         self.unapplied_bytes = self.size_bytes;
         let last = self.last_index();
         self.conf_changes.retain(|change| *change > index && *change <= last);
+        self.debug_assert_entries();
     }
 }
 

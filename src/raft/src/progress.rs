@@ -1,5 +1,7 @@
 //! The leader's view of each follower's replication progress and in-flight appends.
 
+mod invariants;
+
 use std::collections::VecDeque;
 
 use crate::message::{Index, Term};
@@ -121,16 +123,6 @@ impl Progress {
             inflight_messages_max: messages_max.max(1),
             inflight_bytes_max: bytes_max.max(1),
         }
-    }
-
-    /// If debug assertions are enabled, checks the invariants of [`Progress`] and `Inflights`.
-    pub(crate) fn debug_assert_invariants(&self) {
-        let Inflights { messages, bytes } = &self.inflights;
-        let is_replicating = matches!(self.state, ProgressState::Replicate);
-
-        debug_assert!(self.matched < self.next, "{self:?}");
-        debug_assert!(is_replicating || messages.is_empty(), "{self:?}");
-        debug_assert_eq!(*bytes, messages.iter().map(|message| message.bytes).sum::<usize>());
     }
 
     fn reset_state(&mut self, state: ProgressState) {

@@ -97,5 +97,11 @@ impl Writes {
         while let Some(write) = self.votes_in_flight.pop_front_if(|write| write.seq <= seq) {
             state.durable_vote = (write.term, write.vote);
         }
+        debug_assert!(
+            !self.votes_in_flight.is_empty()
+                || state.durable_vote == (self.hard_state.term, self.hard_state.vote),
+            "{:?} is neither durable nor in flight",
+            self.hard_state
+        );
     }
 }

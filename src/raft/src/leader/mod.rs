@@ -3,6 +3,7 @@
 //! The submodules hold the rest: `replication` sends entries and tracks acknowledgments,
 //! `read_index` serves reads, `membership` changes the voters, and `transfer` hands off leadership.
 
+mod invariants;
 mod membership;
 mod read_index;
 mod replication;
@@ -235,10 +236,6 @@ impl Leader {
     pub(crate) fn assert_invariants(&self, state: &State) {
         let expected = (state.term(), Some(state.id()));
         assert_eq!(state.durable_vote, expected, "a leader's vote must be durable");
-
-        for progress in self.progress.values() {
-            progress.debug_assert_invariants();
-        }
     }
 }
 
