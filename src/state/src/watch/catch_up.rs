@@ -53,6 +53,7 @@ impl Hub {
         let has_more = self.step(history, budget);
         self.limit_memory();
         self.wake_readers();
+        self.debug_assert_invariants();
         has_more
     }
 

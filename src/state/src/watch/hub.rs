@@ -70,18 +70,18 @@ pub struct Hub {
     pub(super) options: HubOptions,
     pub(super) revision: i64,
     pub(super) watchers: Vec<Option<Watcher>>,
-    free_watchers: Vec<Slot>,
+    pub(super) free_watchers: Vec<Slot>,
     pub(super) streams: Vec<Option<Stream>>,
-    free_streams: Vec<u32>,
+    pub(super) free_streams: Vec<u32>,
     /// Closed streams whose watchers have yet to be removed.
-    closed_streams: VecDeque<u32>,
+    pub(super) closed_streams: VecDeque<u32>,
     /// The readers that have new events but have not been woken yet; at most one for each poll.
     pub(super) ready_readers: VecDeque<Waker>,
     pub(super) index: RangeIndex,
     /// The watchers that must read from history, ordered by the next revision that they need.
     pub(super) behind: BTreeSet<(i64, Slot)>,
     /// The watchers whose start revision is in the future, ordered by that revision.
-    starting: BTreeSet<(i64, Slot)>,
+    pub(super) starting: BTreeSet<(i64, Slot)>,
     /// When the progress timer of each stream fires, with the stream's ID.
     pub(super) timers: BTreeSet<(Duration, u32)>,
     /// Counts the streams and watchers ever created. A watcher's serial number tells it apart from
@@ -92,7 +92,7 @@ pub struct Hub {
     generation: u64,
     /// The last step of `catch_up` began with the watcher that is least behind.
     pub(super) newest_first: bool,
-    watcher_count: usize,
+    pub(super) watcher_count: usize,
     pub(super) stream_count: usize,
     /// The sum of the streams' `queued_bytes`.
     pub(super) queued_bytes: usize,
@@ -313,6 +313,7 @@ impl Hub {
                 self.timers.insert((at, id.0));
             }
         }
+        self.debug_assert_invariants();
     }
 
     /// Positions a new watcher. By default, it starts after the current revision.
@@ -420,6 +421,7 @@ impl Hub {
         drop(matches);
         self.limit_memory();
         self.wake_readers();
+        self.debug_assert_invariants();
     }
 
     /// Publishes the consecutive revisions of one entry, such as a batch of lease expiries. If that
@@ -533,6 +535,7 @@ impl Hub {
 
         self.free_watchers.push(slot);
         self.watcher_count -= 1;
+        self.debug_assert_invariants();
     }
 
     pub(super) fn response(&self, watch_id: i64, revision: i64) -> WatchResponse {

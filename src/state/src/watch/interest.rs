@@ -52,6 +52,10 @@ struct Union<'a>(Vec<(&'a [u8], &'a End)>);
 impl<'a> Union<'a> {
     /// Adds a range, which must not start before any earlier one.
     fn push(&mut self, range: &'a KeyRange) {
+        debug_assert!(
+            self.0.last().is_none_or(|(start, _)| *start <= &range.start[..]),
+            "{range:?} starts before an earlier range"
+        );
         match self.0.last_mut() {
             Some((start, end)) if end.includes(start, &range.start) => {
                 *end = (*end).max(&range.end)

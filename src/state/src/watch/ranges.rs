@@ -1,5 +1,7 @@
 //! Finds the watchers of a key, with a map for single keys and an interval tree for ranges.
 
+mod invariants;
+
 use crate::mix::mix;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -174,6 +176,7 @@ impl Default for IntervalTree {
 impl IntervalTree {
     fn insert(&mut self, range: &KeyRange, slot: Slot) {
         self.root = self.insert_at(self.root, range, slot);
+        self.debug_assert_invariants();
     }
 
     /// Inserts a watcher into the subtree rooted at `at`, and returns the new root.
@@ -207,6 +210,7 @@ impl IntervalTree {
 
     fn remove(&mut self, range: &KeyRange, slot: Slot) {
         self.root = self.remove_at(self.root, range, slot);
+        self.debug_assert_invariants();
     }
 
     /// Removes a watcher from the subtree rooted at `at`, and returns the new root.

@@ -105,7 +105,7 @@ pub(crate) struct Stream {
     pub(crate) progress_blockers: usize,
     /// The number of watchers that have asked for periodic progress notifications.
     pub(crate) progress_watchers: usize,
-    /// When the progress timer fires; `None` while no watcher wants progress notifications.
+    /// When the progress timer fires. It stops once it fires without any `progress_watchers`.
     pub(crate) progress_at: Option<Duration>,
     pub(crate) progress_interval: Duration,
 
