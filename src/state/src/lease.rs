@@ -11,6 +11,7 @@
 //! checkpoint. The next renewal resets that checkpoint through the log.
 
 mod encoding;
+mod invariants;
 mod orphans;
 mod schedule;
 
@@ -563,27 +564,6 @@ impl Lessor {
     /// A hash of all leases and attached keys. It does not depend on their order or on deadlines.
     pub fn state_hash(&self) -> u64 {
         self.hash
-    }
-
-    /// Checks the invariants of [`Lessor`]. This visits every lease and every attached key.
-    pub(crate) fn assert_invariants(&self) {
-        let mut hash = 0_u64;
-        for (&id, lease) in &self.leases {
-            assert!(id != 0 && (1..=TTL_SECS_MAX).contains(&lease.ttl), "{id}: {lease:?}");
-            assert!((0..=lease.ttl).contains(&lease.remaining_ttl), "{id}: {lease:?}");
-
-            let key_hashes = lease.keys.iter().map(|key| attachment_hash(id, key));
-            assert_eq!(key_hashes.fold(0, u64::wrapping_add), lease.keys_hash, "{id}: {lease:?}");
-            hash = hash.wrapping_add(lease_hash(id, lease)).wrapping_add(lease.keys_hash);
-        }
-
-        assert_eq!(hash, self.hash, "lease hash mismatch");
-
-        if let Some(schedule) = &self.schedule {
-            schedule.assert_invariants();
-            assert!(schedule.timers.keys().all(|id| self.exists(*id)), "a timer has no lease");
-            assert!(self.is_promoting() || schedule.timers.len() == self.len(), "missing timers");
-        }
     }
 }
 

@@ -72,9 +72,8 @@ impl StateMachine {
 
         self.auth.assert_invariants();
         self.lessor.assert_invariants();
-        let ids = self.lessor.grants().map(|(id, ..)| id);
-        let attached = ids.flat_map(|id| self.lessor.keys(id).map(move |key| (key, id)));
-        self.store.assert_invariants(attached);
+        self.store.assert_invariants(self.lessor.leased_keys());
+        self.store.assert_leased_key_count(self.lessor.leased_keys().count());
     }
 
     /// Captures everything except the records. The cost depends on the number of leases, users and

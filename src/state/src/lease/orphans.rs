@@ -13,7 +13,7 @@ use std::ops::Bound::{Included, Unbounded};
 #[derive(Debug, Default)]
 pub(super) struct Orphans {
     /// Invariant: no set is empty.
-    by_lease: BTreeMap<i64, BTreeSet<Bytes>>,
+    pub(super) by_lease: BTreeMap<i64, BTreeSet<Bytes>>,
     memory_bytes: usize,
 }
 

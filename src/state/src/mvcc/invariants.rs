@@ -7,8 +7,8 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 
 impl Store {
-    /// Checks the invariants of [`Store`] between two transactions. `attached` has each key that a
-    /// lease would delete, with the id of that lease. This visits every record.
+    /// Checks the invariants of [`Store`] between two transactions. `attached` has each key that
+    /// the lessor knows, with its lease ID. This visits every record.
     pub(crate) fn assert_invariants<'a>(&self, attached: impl Iterator<Item = (&'a Bytes, i64)>) {
         let work_before = self.take_work();
         assert!(!self.is_writing(), "a transaction is in progress");
@@ -18,6 +18,7 @@ impl Store {
         let mut total = Sum::default();
         let mut resident_bytes = 0;
         let mut live_keys = 0;
+        let mut listed_keys = 0;
         let mut listed_revisions = 0;
         for record in self.log.from(0, 0) {
             assert!(record.main <= self.revision, "record {} is in the future", record.main);
@@ -29,16 +30,20 @@ impl Store {
                 let indexed = self.index.get(&self.keys, self.keys.key(record.key));
                 assert!(indexed == Some(record.key), "the index lacks the key of {}", record.main);
                 live_keys += u64::from(!record.tombstone());
+                listed_keys += 1;
                 listed_revisions += self.keys.entry(record.key).revision_count();
             }
         }
         assert_eq!(listed_revisions, self.log.len(), "the keys do not list the log's records");
+        assert_eq!(listed_keys, self.keys.len(), "a key has no record");
         assert_eq!(live_keys, self.key_count(), "key count mismatch");
         assert_eq!(resident_bytes, self.resident_bytes, "resident value size mismatch");
         if self.swept == self.compacted {
             assert_eq!(total.bytes, self.live_bytes(), "quota usage mismatch");
         }
 
+        self.log.assert_invariants();
+        self.keys.assert_invariants();
         self.index.assert_invariants(&self.keys);
         self.assert_queues();
         for (key, lease) in attached {
@@ -47,6 +52,18 @@ impl Store {
 
         // Discard the work counted by this check, so that the simulator does not charge for work
         // that is not done in production.
+        self.take_work();
+        self.log.work.add(work_before as usize);
+    }
+
+    /// Checks that exactly `count` live keys have a lease ID. This visits every record.
+    pub(crate) fn assert_leased_key_count(&self, count: usize) {
+        let work_before = self.take_work();
+        let leased = self.log.from(0, 0).filter(|record| {
+            self.log.meta(record).lease != 0 && self.is_newest_at(record, self.revision)
+        });
+        assert_eq!(leased.count(), count, "a leased key is neither attached nor an orphan");
+
         self.take_work();
         self.log.work.add(work_before as usize);
     }

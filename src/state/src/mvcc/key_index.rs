@@ -9,6 +9,8 @@
 //! at revision 1: nothing    3: 2    4: 4    5, 6, 7: nothing    8 and later: 8
 //! ```
 
+mod invariants;
+
 use crate::mvcc::owned::owned;
 use bytes::Bytes;
 use detcd_env::Threshold;

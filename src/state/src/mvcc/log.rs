@@ -4,6 +4,8 @@
 //! Compaction merges sparse segments, so the segment count depends on the number of remaining
 //! records rather than on the range of revisions that they span.
 
+mod invariants;
+
 use crate::mix::mix;
 use crate::mvcc::key_index::KeyId;
 use crate::mvcc::record::Value;

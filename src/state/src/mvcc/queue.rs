@@ -65,6 +65,7 @@ impl Queues {
         if queue.keys.len() > KEYS_MAX.get() || self.find(&queue.range).is_some() {
             return;
         }
+        debug_assert_eq!(self.keys, self.iter().map(|queue| queue.keys.len()).sum::<usize>());
         self.keys += queue.keys.len();
         self.queues.push(queue);
         while self.queues.len() > QUEUES_MAX.get() || self.keys > KEYS_MAX.get() {

@@ -92,6 +92,12 @@ impl GarbageTotals {
             self.chunks.pop_front_if(|chunk| chunk.is_empty());
         }
 
+        debug_assert!(self.chunks.iter().all(|chunk| !chunk.is_empty()), "a chunk is empty");
+        debug_assert!(
+            self.chunks.front().is_none_or(|chunk| chunk[0].main > revision),
+            "a total up to {revision} remains"
+        );
+
         self.retained = retained;
         let mut garbage = self.before;
         garbage.sub(retained);
