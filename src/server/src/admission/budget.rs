@@ -406,6 +406,12 @@ impl Budget {
             self.waiting.len(),
             "the queue must have exactly the waiting slots"
         );
+        debug_assert!(
+            self.waiting.iter().all(|(place, waiter)| {
+                WaitOrder::of(self.ledger.slot(waiter.slot)) == Some(*place)
+            }),
+            "a waiting slot is queued at the wrong position"
+        );
 
         self.ledger.tick();
         self.enforce_bounds();

@@ -9,6 +9,8 @@
 //! is then always about to time out, so none would succeed. While a client is canceling queued
 //! logins, its newest ones therefore go first ("adaptive LIFO": Maurer, "Fail at Scale", 2015).
 
+mod invariants;
+
 use super::client::Flow;
 use crate::settings::Limits;
 use detcd_env::Threshold;
@@ -213,6 +215,7 @@ impl FairQueue {
         }
 
         assert!(self.waiting.is_empty() || self.running > 0, "work is queued, but none is running");
+        self.debug_assert_invariants();
     }
 
     /// Chooses the work that gets the turn of `first`, which was just popped from the queue: the

@@ -1,5 +1,7 @@
 //! Tracks resource usage per connection, RPC and client. It contains no policy.
 
+mod invariants;
+
 use super::client::{ClientId, Flow, Port};
 use futures::task::AtomicWaker;
 use std::collections::BTreeMap;
@@ -202,6 +204,8 @@ impl Ledger {
 
     /// Detects stalled clients and finds the largest one. Must be called once per second.
     pub(super) fn tick(&mut self) {
+        self.debug_assert_invariants();
+
         for slot in self.slots.iter_mut().flatten() {
             let is_stalled = slot.shared.awaits_client.load(Ordering::Relaxed)
                 && !slot.shared.has_progressed.load(Ordering::Relaxed)

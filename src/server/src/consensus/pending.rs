@@ -196,6 +196,8 @@ impl Pending {
     /// Responds to all callers that have timed out: with `unsent_error` if the request was never
     /// sent, with `Timeout` if its outcome is unknown.
     pub(crate) fn expire(&mut self, now: MonotonicTime, unsent_error: &Error) {
+        debug_assert_eq!(self.bytes, self.waiting.values().map(|it| it.bytes).sum::<usize>());
+
         while let Some((&id, waiting)) = self.waiting.first_key_value() {
             if waiting.deadline > now {
                 break;

@@ -11,6 +11,8 @@
 //!
 //! A scan reads whole blocks, and occasional reads come too late, so neither fills the cache.
 
+mod invariants;
+
 use bytes::Bytes;
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::{Clock, Threshold, yield_now};
@@ -102,6 +104,7 @@ impl BlockCache {
         while inner.main.pop_above(inner.bytes_max - window_bytes).is_some() {}
         // A block whose reads are farther apart than this would be evicted in between.
         while inner.remembered.pop_above(inner.bytes_max).is_some() {}
+        inner.debug_assert_invariants();
     }
 
     /// Periodically drops the blocks that are no longer used, which include those of closed files.

@@ -41,6 +41,7 @@ impl ForwardedProposals {
     pub(super) fn pop(&mut self) -> Option<Message> {
         let message = self.messages.pop_front()?;
         self.bytes -= proposed_bytes(&message);
+        debug_assert!(self.bytes == 0 || !self.is_empty(), "{} bytes remain", self.bytes);
         Some(message)
     }
 }

@@ -77,6 +77,12 @@ impl Reads {
     /// Starts a round for all waiting readers and returns its number. Returns `None` if there are
     /// no readers, or if a round is in flight and has not timed out.
     pub(crate) fn begin(&mut self, now: MonotonicTime) -> Option<u64> {
+        debug_assert!(
+            self.round.as_ref().is_none_or(|round| round.ctx < self.next_ctx),
+            "round {} would be repeated",
+            self.next_ctx
+        );
+
         let mut readers = match self.round.take() {
             Some(round) if round.retry_at > now => {
                 self.round = Some(round);

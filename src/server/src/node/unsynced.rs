@@ -26,6 +26,8 @@ pub(super) struct UnsyncedWrites {
 
 impl UnsyncedWrites {
     pub(super) fn push(&mut self, seq: u64, entries: &[Entry], now: MonotonicTime) {
+        debug_assert!(self.writes.back().is_none_or(|last| last.seq < seq), "write {seq} is old");
+
         let last_index = entries.last().map(|entry| entry.index);
         let has_request = entries.iter().any(|entry| !is_no_op(entry));
         self.writes.push_back(UnsyncedWrite { seq, started_at: now, last_index, has_request });

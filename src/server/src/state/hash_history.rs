@@ -22,6 +22,8 @@ pub struct HashHistory {
 impl HashHistory {
     /// Records the hash after an entry. The indexes must ascend.
     pub fn record(&mut self, index: Index, hash: u64) {
+        debug_assert!(self.recent.back().is_none_or(|(last, _)| *last < index), "{index} is old");
+
         self.recent.push_back((index, hash));
         if self.recent.len() > RECENT.get() {
             self.recent.pop_front();
