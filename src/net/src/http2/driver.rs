@@ -133,6 +133,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
         let mut session = lock(&self.session);
         session.grow_windows();
         session.fill_output();
+        session.debug_assert_invariants();
         if !session.output.is_empty() {
             session.last_output_bytes = session.output.len();
         }

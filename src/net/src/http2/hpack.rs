@@ -136,6 +136,7 @@ impl Decoder {
         while self.bytes > self.bytes_max {
             self.bytes -= self.table.pop_back().expect("oversized table should have a field").bytes;
         }
+        debug_assert_eq!(self.bytes, self.table.iter().map(|field| field.bytes).sum::<usize>());
     }
 
     /// The field with this index. The static table begins at 1, and the dynamic table follows it.

@@ -1,5 +1,7 @@
 //! Per-connection state: open streams, flow control and the output buffer.
 
+mod invariants;
+
 use super::frame::{self, Code, Frame, NUMBER_MAX, PAYLOAD_BYTES_MAX, Violation};
 use super::head::HEAD_BYTES_MAX;
 use super::hpack;
