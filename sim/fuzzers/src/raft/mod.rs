@@ -7,7 +7,8 @@
 //! bound. A [`Violation`] identifies the violated guarantee. `cargo sim raft-fuzz` and
 //! `cargo sim test` both run many seeds.
 //!
-//! Some seeds break Raft's assumptions instead, by replacing disks. See the `forks` module.
+//! Some seeds break Raft's assumptions instead, by replacing disks. See the `forks` module. Every
+//! run ends by checking some of Raft's timers on new clusters; see the `timing` module.
 
 mod checker;
 mod disk;
@@ -24,6 +25,7 @@ mod rules;
 mod scenario_steps;
 mod scenarios;
 pub mod stats;
+mod timing;
 pub mod violation;
 
 use std::collections::BTreeMap;
@@ -71,11 +73,13 @@ pub fn run(seed: u64, steps: usize) -> Result<Stats, Violation> {
     let has_learner = SimRng::new(seed, "learner").chance(LEARNER_PER_MILLE);
     let mixes_versions = SimRng::new(seed, "versions").chance(MIXED_VERSIONS_PER_MILLE);
     let outcome = catch_unwind(AssertUnwindSafe(|| {
-        if SimRng::new(seed, "forks").chance(FORK_PER_MILLE) {
-            ForkingGroup::new(seed, has_learner, mixes_versions).run(steps)
+        let stats = if SimRng::new(seed, "forks").chance(FORK_PER_MILLE) {
+            ForkingGroup::new(seed, has_learner, mixes_versions).run(steps)?
         } else {
-            Group::new(seed, has_learner, mixes_versions).run(steps)
-        }
+            Group::new(seed, has_learner, mixes_versions).run(steps)?
+        };
+        timing::check(seed)?;
+        Ok(stats)
     }));
     outcome.unwrap_or_else(|panic| {
         let text = panic

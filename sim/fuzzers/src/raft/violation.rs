@@ -45,6 +45,9 @@ pub enum Violation {
     /// The group makes no progress although it could.
     #[error("Liveness: {0}")]
     Liveness(String),
+    /// A timer fires too early or too late, or for the wrong members.
+    #[error("Timing: {0}")]
+    Timing(String),
     /// A leader exceeds a limit on the data that it sends to a follower.
     #[error("FlowControl: {0}")]
     FlowControl(String),
