@@ -20,7 +20,7 @@ use crate::scope::ClientKind;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
-use detcd_proto::etcdserverpb::{AlarmType, TxnResponse, request_op, response_op};
+use detcd_proto::etcdserverpb::{AlarmType, StatusResponse, TxnResponse, request_op, response_op};
 use detcd_proto::{Error, raftpb, to_status};
 use prost::Message;
 use sim_machine::secrets::is_hash_of;
@@ -266,6 +266,16 @@ pub(super) fn encoded_bytes(request: &Request) -> usize {
 fn quota_bytes_max(request: &Request) -> usize {
     let operations = as_op(request).map_or(1, |op| flatten(&op).len());
     encoded_bytes(request) + 256 * operations
+}
+
+/// Whether a status reports exactly the alarms of `state`, in etcd's words.
+fn lists_alarms(status: &StatusResponse, state: &State) -> bool {
+    let describe = |&(kind, member): &(i32, u64)| {
+        let name = AlarmType::try_from(kind).unwrap_or_default().as_str_name();
+        format!("memberID:{member} alarm:{name} ")
+    };
+    let listed = status.errors.iter().filter(|error| error.contains("alarm:")).cloned();
+    BTreeSet::from_iter(listed) == state.alarms.iter().map(describe).collect()
 }
 
 /// Whether an error is about authentication or permissions.
@@ -563,7 +573,10 @@ impl<'h> Checker<'h> {
             }
             (_, Response::Status(status)) => {
                 let applied = status.raft_applied_index;
-                applied <= status.raft_index && applied <= call.context.window.last
+                let state = self.model.states.get(applied as usize);
+                applied <= status.raft_index
+                    && (call.context.window.local..=call.context.window.last).contains(&applied)
+                    && state.is_some_and(|state| lists_alarms(status, state))
             }
             _ => true,
         };

@@ -1,7 +1,8 @@
 //! Checks that member queues stay within their limits and drain when clients go idle.
 //!
-//! This catches leaks such as undrained queues, entries for departed clients and tasks that never
-//! exit. They produce no wrong responses, but eventually cause outages.
+//! This catches leaks such as undrained queues, entries for departed clients, tasks that never
+//! exit, temporary files, and states that outlast their fault. They produce no wrong responses, but
+//! eventually cause outages.
 
 use crate::checker::{Checked, Checker, Run};
 use crate::guarantee::Guarantee;
@@ -51,7 +52,7 @@ mod tests {
     }
 
     fn load(queues: Gauges, charged_bytes: usize, tasks: usize) -> Load {
-        Load { member: 2, queues, charged_bytes, tasks }
+        Load { member: 2, queues, charged_bytes, tasks, leftovers: Vec::new() }
     }
 
     #[test]
@@ -79,5 +80,14 @@ mod tests {
             let samples = &[Load::default(), left];
             cluster.rejects(Guarantee::BoundedQueues, Observation::Settled { samples, limits });
         }
+    }
+
+    #[test]
+    fn idle_member_keeps_nothing_of_a_fault() {
+        let leftovers = vec!["the file 1.run.tmp".to_string()];
+        let samples = &[Load { leftovers, ..load(queues(0, 0), 0, 0) }];
+
+        let settled = Observation::Settled { samples, limits: &limits() };
+        Fixture::healthy().rejects(Guarantee::BoundedQueues, settled);
     }
 }

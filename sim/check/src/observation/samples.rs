@@ -17,6 +17,9 @@ pub struct Load {
     pub charged_bytes: usize,
     /// The number of tasks of its process.
     pub tasks: usize,
+    /// What only a fault or unfinished work explains, such as a temporary file or an error in its
+    /// status. Sampled only while waiting for the member to become idle.
+    pub leftovers: Vec<String>,
 }
 
 /// The limits for every member of a run.
@@ -36,7 +39,7 @@ impl Load {
         if self.charged_bytes > 0 {
             return Some(format!("{} bytes for clients", self.charged_bytes));
         }
-        self.above(&limits.idle, limits.idle_tasks)
+        self.above(&limits.idle, limits.idle_tasks).or_else(|| self.leftovers.first().cloned())
     }
 
     /// Describes the first gauge that is above its limit, if there is one.

@@ -28,6 +28,8 @@ const CACHE: &str = "target/instrumented/clean";
 const INCIDENT_SEEDS: u64 = 200;
 /// The number of Raft fuzzer seeds that count as one plan.
 const RAFT_BATCH_SEEDS: u64 = 50;
+/// How many sites before and after a mutant count as the code around it.
+const NEARBY_SITES: usize = 8;
 /// Virtual memory limit for a mutant process.
 const ADDRESS_SPACE_KIB: u64 = 6 << 20;
 /// Signals sent when a process exceeds its CPU time limit: SIGKILL and SIGXCPU.
@@ -353,14 +355,31 @@ fn test_mutant(site: &Site, clean_runs: &[CleanRun], seconds: u64) -> Result<Ver
         }
     }
 
-    // The Raft fuzzer goes first because it catches Raft mutants soonest. Otherwise the order is
-    // random, but cheap plans tend to come first.
-    let mut rng = SimRng::new(site.number as u64, "order");
-    plans.sort_by_cached_key(|run| (!run.is_raft_fuzzer, (run.cpu_ms + 100) * rng.between(1, 100)));
+    sort_by_promise(&mut plans, site);
 
     let trial = Trial { site, plans, seconds };
     let output = trial.run_process()?;
     trial.verdict(&output)
+}
+
+/// Sorts the plans, of which only the first will fit into the time limit. The Raft fuzzer goes
+/// first because it catches Raft mutants soonest. Otherwise the order is random, but it favors
+/// cheap plans, and those that do something rare in the code around the site.
+fn sort_by_promise(plans: &mut [&CleanRun], site: &Site) {
+    let nearby = site.number.saturating_sub(NEARBY_SITES)..=site.number + NEARBY_SITES;
+    let mut counts: BTreeMap<(usize, u8), u64> = BTreeMap::new();
+    for run in plans.iter() {
+        for number in nearby.clone() {
+            *counts.entry((number, run.marks[number])).or_default() += 1;
+        }
+    }
+
+    let mut rng = SimRng::new(site.number as u64, "order");
+    plans.sort_by_cached_key(|run| {
+        let reached = nearby.clone().filter(|number| run.marks[*number] != 0);
+        let rarest = reached.map(|number| counts[&(number, run.marks[number])]).min();
+        (!run.is_raft_fuzzer, (run.cpu_ms + 100) * rng.between(1, 100) * rarest.unwrap_or(1))
+    });
 }
 
 /// One mutant, and the plans that try to catch it, in the order in which they run.

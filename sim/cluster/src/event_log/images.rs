@@ -80,16 +80,23 @@ pub async fn of_backup(bytes: Vec<u8>) -> Loaded {
     Ok(Some(Image { is_backup: true, index: file.decode().await?.consistent_index, ..image }))
 }
 
+/// Opens a backup, and verifies its checksum.
+///
+/// # Errors
+/// Returns an error if the backup is invalid.
+pub async fn open_backup(bytes: Vec<u8>) -> Result<BackupFile, AnyError> {
+    let source = MemDisk::new();
+    let path = Path::new("/backup.db");
+    source.set_contents(path, bytes);
+    Ok(BackupFile::open(&source, path, /* skip_hash */ false).await?)
+}
+
 /// Restores the only member of a new cluster on `disk`. Returns the opened backup.
 ///
 /// # Errors
 /// Returns an error if the backup is invalid or cannot be restored to `disk`.
 pub async fn restore_backup(bytes: Vec<u8>, disk: Arc<dyn Disk>) -> Result<BackupFile, AnyError> {
-    let source = MemDisk::new();
-    let path = Path::new("/backup.db");
-    source.set_contents(path, bytes);
-    let file = BackupFile::open(&source, path, /* skip_hash */ false).await?;
-
+    let file = open_backup(bytes).await?;
     let urls = vec!["http://restored:2380".to_string()];
     let options = RestoreOptions {
         name: "restored".into(),

@@ -2,11 +2,10 @@
 
 use super::cluster::{Cluster, id_of};
 use crate::directories::DATA_DIR;
-use crate::event_log::images::AnyError;
+use crate::event_log::images::{AnyError, open_backup};
 use crate::launcher::founder;
 use crate::network::addresses::peer_url;
-use detcd_env::MemDisk;
-use detcd_storage::{BackupFile, RestoreOptions};
+use detcd_storage::RestoreOptions;
 use detcd_timeline::record::EventKind;
 use sim_check::causes::Cause;
 use sim_check::history::{History, Peer};
@@ -14,7 +13,6 @@ use sim_check::observation::Observation;
 use sim_check::scope::RunKind;
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskFaults;
-use std::path::Path;
 use std::sync::Arc;
 
 /// Gives the members of a cluster that has just been started the data of `backup`. The model does
@@ -79,11 +77,7 @@ pub async fn restored_disk(
     member: usize,
     voters: &[usize],
 ) -> Result<SimDisk, AnyError> {
-    let source = MemDisk::new();
-    let path = Path::new("/snapshot.db");
-    source.set_contents(path, backup.to_vec());
-    let file = BackupFile::open(&source, path, /* skip_hash */ false).await?;
-
+    let file = open_backup(backup.to_vec()).await?;
     let start = founder(member, voters);
     let options = RestoreOptions {
         name: start.name,

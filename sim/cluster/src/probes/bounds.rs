@@ -1,6 +1,6 @@
 //! Samples the queues and tasks of the members during the run and after it.
 
-use super::backlog;
+use super::{backlog, leftovers};
 use crate::members::cluster::Cluster;
 use crate::network::sockets;
 use detcd_server::Load;
@@ -83,6 +83,9 @@ async fn wait_until_idle(
         cluster.prune();
         let mut busy: Vec<samples::Load> =
             members.iter().filter_map(|member| sample(cluster, *member)).collect();
+        for sample in &mut busy {
+            sample.leftovers = leftovers::find(cluster, sample.member);
+        }
         busy.retain(|sample| sample.above_idle(&limits).is_some());
 
         if event_log.has_violation() {
@@ -139,7 +142,13 @@ fn sample(cluster: &Cluster, member: usize) -> Option<samples::Load> {
     let server = cluster.server(member)?;
     let queues = gauges(&server.internals.load());
     let charged_bytes = server.admission.held_bytes();
-    Some(samples::Load { member, queues, charged_bytes, tasks: cluster.tasks(member) })
+    Some(samples::Load {
+        member,
+        queues,
+        charged_bytes,
+        tasks: cluster.tasks(member),
+        leftovers: Vec::new(),
+    })
 }
 
 fn request_timeout(plan: &Plan) -> Duration {

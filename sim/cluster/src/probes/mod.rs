@@ -3,5 +3,6 @@
 pub(crate) mod backlog;
 pub mod bounds;
 pub mod durable_images;
+mod leftovers;
 pub mod logs;
 pub mod values;

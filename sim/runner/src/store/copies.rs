@@ -76,6 +76,8 @@ pub(super) async fn check(
     event_log.mark_exercised(Guarantee::BackupIsExact);
 
     let mut rng = SimRng::new(plan.seed, "store/damage");
+    check_damaged_backup(original, &mut rng).await?;
+
     let damaged = disk.durable_image();
     for _ in 0..rng.between(1, 2) {
         damage(event_log, &damaged, &mut rng);
@@ -115,7 +117,25 @@ async fn keys_at(server: Handle, revision: i64) -> Result<Vec<KeyValue>, Error> 
 /// Checks that a member restored from the backup has the original keys and hash.
 async fn check_restore(plan: &Plan, original: &FinalContents) -> Result<(), AnyError> {
     let disk = SimDisk::new(plan.seed, "restored", DiskFaults::none());
-    let file = images::restore_backup(original.backup.clone(), Arc::new(disk.clone())).await?;
+    let restore = || images::restore_backup(original.backup.clone(), Arc::new(disk.clone()));
+
+    // The power may fail during a first attempt, which the operator then repeats.
+    disk.arm_crash(SimRng::new(plan.seed, "store/restore").log_between(1, 200));
+    let first_attempt = restore().await;
+    disk.disarm_crash();
+    let file = match first_attempt {
+        Err(_) if disk.has_crashed() => {
+            disk.power_cut();
+            // The last step of a restore may have become durable.
+            if let Err(error) = restore().await
+                && detcd_storage::is_restore_unfinished(&disk, Path::new(DATA_DIR)).await
+            {
+                return Err(error);
+            }
+            images::open_backup(original.backup.clone()).await?
+        }
+        finished => finished?,
+    };
     // The restore must have made everything durable.
     disk.power_cut();
 
@@ -134,6 +154,22 @@ async fn check_restore(plan: &Plan, original: &FinalContents) -> Result<(), AnyE
     let served = served.await.ok().map(|response| response.hash);
     if served != file.hash_kv(revision).await.ok().map(|result| result.hash) {
         return Err("a restored member has another hash than its backup".into());
+    }
+    Ok(())
+}
+
+/// Checks that a backup with a flipped bit, or without its end, is rejected.
+async fn check_damaged_backup(original: &FinalContents, rng: &mut SimRng) -> Verdict {
+    let mut backup = original.backup.clone();
+    let offset = rng.index(backup.len());
+    if rng.chance(700) {
+        backup[offset] ^= 1 << rng.below(8);
+    } else {
+        backup.truncate(offset);
+    }
+
+    if images::open_backup(backup).await.is_ok() {
+        return fail(Guarantee::BackupIsExact, format!("a backup damaged at {offset} is accepted"));
     }
     Ok(())
 }

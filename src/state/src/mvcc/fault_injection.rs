@@ -8,7 +8,7 @@ use crate::mvcc::store::Store;
 use bytes::Bytes;
 
 /// Simulates faulty memory by flipping a bit in the `nth` resident value since revision `from`,
-/// wrapping around. Returns the affected revision.
+/// at its `nth` byte. Both counts wrap around. Returns the affected revision.
 pub fn flip_bit(store: &mut Store, from: i64, nth: usize) -> Option<Revision> {
     let count = resident_records(store, from).count();
     let Version { main, sub, .. } = *resident_records(store, from).nth(nth.checked_rem(count)?)?;
@@ -18,7 +18,7 @@ pub fn flip_bit(store: &mut Store, from: i64, nth: usize) -> Option<Revision> {
         unreachable!("only resident values are chosen")
     };
     let mut flipped = value.to_vec();
-    flipped[0] ^= 1;
+    flipped[nth % value.len()] ^= 1;
     record.value = Value::Resident(Bytes::from(flipped));
     Some(Revision::new(main, i64::from(sub)))
 }

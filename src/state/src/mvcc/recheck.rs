@@ -84,10 +84,10 @@ mod tests {
         let before = store.state_hash();
         assert_eq!(corruption(&store), 0);
 
-        // The index 7 wraps around the five values to the third, "c". 's' becomes 'r'.
+        // The index 7 wraps around the five values to the third, "c". 'l' becomes 'm'.
         let at = flip_bit(&mut store, 0, 7).expect("there are values");
         assert_eq!(at, Revision::new(4, 0));
-        assert_eq!(store.value_at(b"c", 4).unwrap().value, "rome value");
+        assert_eq!(store.value_at(b"c", 4).unwrap().value, "some vamue");
         // The state hash uses cached digests, so only a recheck notices the flip.
         assert_eq!(store.state_hash(), before);
 
