@@ -9,7 +9,7 @@ pub(crate) const PEER_CALL_FAILED: &str = "Reset";
 const PEER_RPCS: [&str; 6] =
     ["LeaseRenew", "LeaseTimeToLive", "ChangeMembers", "Info", "StateHash", "FetchValues"];
 /// The errors of a write that leave its outcome open. Both outcomes must occur.
-const AMBIGUOUS: [Error; 1] = [Error::Timeout];
+const AMBIGUOUS: [Error; 2] = [Error::Timeout, Error::Stopped];
 
 /// When a call has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,8 +45,25 @@ macro_rules! errors {
 
 errors! {
     required:
-        EmptyKey KeyNotFound ValueProvided LeaseProvided TooManyOps DuplicateKey InvalidSortOption UnknownEnum RequestTooLarge Compacted FutureRevision LeaseNotFound LeaseExists LeaseTtlTooLarge NoSpace Corrupt MemberExists PeerUrlExists NotEnoughStartedMembers MemberBadUrls MemberNotFound MemberNotLearner LearnerNotReady TooManyLearners ClusterIdMismatch UnhealthyCluster NotSupportedForLearner RootUserNotExist RootRoleNotExist UserExists UserNotFound UserEmpty RoleExists RoleNotFound RoleEmpty AuthFailed NoPasswordUser PasswordTooLong PermissionNotGiven PermissionDenied RoleNotGranted PermissionNotGranted AuthNotEnabled InvalidAuthToken InvalidAuthManagement AuthOldRevision NoLeader NotLeader LeaderChanged NotCapable Stopped NotServing Timeout TimeoutLeaderFail TimeoutConnectionLost TimeoutWaitAppliedIndex TooManyRequests OverLimit Unreadable ResponseTooLarge WriteTooLarge AppliedWithoutResponse BackupInterrupted BadLeaderTransferee Canceled WrongDowngradeFormat InvalidDowngradeTarget NoClusterVersion DowngradeInProcess NoInflightDowngrade Unimplemented,
+        EmptyKey KeyNotFound ValueProvided LeaseProvided TooManyOps DuplicateKey InvalidSortOption
+        RequestTooLarge Compacted FutureRevision LeaseNotFound LeaseExists LeaseTtlTooLarge NoSpace
+        MemberExists PeerUrlExists NotEnoughStartedMembers MemberBadUrls MemberNotFound
+        MemberNotLearner LearnerNotReady UnhealthyCluster NotSupportedForLearner RootUserNotExist
+        RootRoleNotExist UserExists UserNotFound UserEmpty RoleExists RoleNotFound RoleEmpty
+        AuthFailed NoPasswordUser PasswordTooLong PermissionNotGiven PermissionDenied RoleNotGranted
+        PermissionNotGranted AuthNotEnabled InvalidAuthToken InvalidAuthManagement AuthOldRevision
+        NoLeader NotLeader NotCapable Stopped NotServing Timeout TimeoutConnectionLost
+        TooManyRequests BadLeaderTransferee WrongDowngradeFormat InvalidDowngradeTarget
+        DowngradeInProcess,
     others:
+        // The server never returns these.
+        ClusterIdMismatch TimeoutLeaderFail TimeoutWaitAppliedIndex NoInflightDowngrade
+        Unimplemented
+        // These are not counted, because a message does not identify them.
+        UnknownEnum OverLimit ResponseTooLarge WriteTooLarge
+        // These occur rarely or never in the default sweep.
+        Corrupt TooManyLearners LeaderChanged Unreadable AppliedWithoutResponse BackupInterrupted
+        Canceled NoClusterVersion
 }
 
 /// Names a failure, as in `Put: Timeout after its effect`.

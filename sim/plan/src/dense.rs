@@ -227,7 +227,8 @@ mod tests {
 
             let has_many = timed.len() as u64 > plan.duration_ms / ELECTION_MS / 3;
             assert!(has_many || plan.workload.lagging, "{plan:?}");
-            assert!(classes.len() <= 4, "{classes:?}");
+            let short_classes = classes.iter().filter(|class| **class != "fail-peer-calls");
+            assert!(short_classes.count() <= 4, "{classes:?}");
             assert!(matches!(timed[0].fault, Fault::SlowSteps { .. }));
             assert_eq!(Plan::from_toml(&plan.to_toml()), Ok(plan));
         }

@@ -266,8 +266,12 @@ pub(crate) fn generate_dense(context: &PlanContext, focus: Focus) -> Vec<Action>
     let mut actions =
         vec![Action::at(0, Fault::SlowSteps { up_to_ms, for_ms: context.duration_ms })];
     // These features call other members, and short faults rarely hit such a call.
-    let calls_peers = matches!(focus, Focus::Leases | Focus::Members | Focus::Repair);
-    if calls_peers && SimRng::new(context.seed, "nemesis/peer calls").chance(300) {
+    let share = match focus {
+        Focus::Leases => 250,
+        Focus::Members | Focus::Repair => 600,
+        _ => 0,
+    };
+    if SimRng::new(context.seed, "nemesis/peer calls").chance(share) {
         let fault = Fault::FailPeerCalls { per_mille: 300, for_ms: context.duration_ms };
         actions.push(Action::at(0, fault));
     }

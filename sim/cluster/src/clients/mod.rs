@@ -106,6 +106,7 @@ fn start_implied(cluster: &Cluster) {
     }
     if rng.chance(30) && workload.weights.any > 0 {
         cluster.spawn_client(operator::downgrade);
+        cluster.spawn_client(operator::make_mistakes);
     }
 }
 

@@ -4,11 +4,14 @@
 use crate::caller::Caller;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::downgrade_request::DowngradeAction;
-use detcd_proto::etcdserverpb::{DowngradeRequest, MoveLeaderRequest};
+use detcd_proto::etcdserverpb::{
+    AuthUserAddRequest, DowngradeRequest, MemberAddRequest, MoveLeaderRequest,
+};
 use detcd_proto::raftpb::request::Op;
 use sim_check::causes::Cause;
 use sim_check::causes::ledger::ALL;
 use sim_check::checkers::TOO_OLD_VERSION;
+use sim_check::generator::NO_MEMBER;
 use sim_check::history::calls::{Request, Response};
 use sim_check::history::requests;
 use sim_check::observation::Observation;
@@ -75,9 +78,10 @@ async fn alarmed_members(caller: &mut Caller, member: usize) -> Vec<u64> {
 pub(super) async fn downgrade(mut caller: Caller) {
     use DowngradeAction::{Cancel, Enable, Validate};
 
-    let steps = [(Enable, TOO_OLD_VERSION), (Enable, "3.6"), (Validate, "3.6"), (Cancel, "")];
+    let invalid = [(Cancel, ""), (Validate, "three"), (Enable, TOO_OLD_VERSION)];
+    let steps = invalid.into_iter().chain([(Enable, "3.6"), (Validate, "3.6"), (Cancel, "")]);
     for (action, version) in steps {
-        caller.pause(1..=700).await;
+        caller.pause(1..=500).await;
         let member = caller.random_member();
         let request = DowngradeRequest { action: action.into(), version: version.into() };
 
@@ -87,6 +91,23 @@ pub(super) async fn downgrade(mut caller: Caller) {
         if outcome.is_ok() && action == Enable {
             caller.event_log().reach("downgrade started");
         }
+    }
+}
+
+/// Sends administrative requests with invalid arguments, which must fail and change nothing.
+pub(super) async fn make_mistakes(mut caller: Caller) {
+    let bad_url = MemberAddRequest { peer_ur_ls: vec!["10.0.0.9".into()], is_learner: true };
+    let user = AuthUserAddRequest { name: "mistake".into(), ..Default::default() };
+    for request in [
+        Request::MemberAdd(bad_url),
+        Request::MoveLeader(MoveLeaderRequest { target_id: NO_MEMBER }),
+        Request::UserAdd(AuthUserAddRequest { password: "x".repeat(73), ..user.clone() }),
+        Request::UserAdd(AuthUserAddRequest { hashed_password: "no base64".into(), ..user }),
+    ] {
+        caller.pause(1..=700).await;
+        let leader = caller.cluster.resolve(Target::Leader);
+        // The model does not predict these rejections, so the call is exempt from fault accounting.
+        drop(caller.requiring_leader(leader).call(leader, request).await);
     }
 }
 

@@ -134,6 +134,12 @@ impl Generator {
             7 if !is_root => Request::UserRevokeRole(AuthUserRevokeRoleRequest { name, role }),
             8 | 9 => Request::RoleAdd(AuthRoleAddRequest { name: role }),
             10 if role != ROOT => Request::RoleDelete(AuthRoleDeleteRequest { role }),
+            11 if self.rng.chance(100) => {
+                Request::RoleGrantPermission(AuthRoleGrantPermissionRequest {
+                    name: role,
+                    perm: None,
+                })
+            }
             11..=13 => grant(&role, *self.rng.pick(&[Read, Write, Readwrite, Readwrite]), key, end),
             14 => Request::RoleRevokePermission(AuthRoleRevokePermissionRequest {
                 role,

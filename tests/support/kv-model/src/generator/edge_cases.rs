@@ -24,7 +24,7 @@ const HUGE_SIZES_BYTES: [usize; 6] =
 /// No lease with this TTL expires during a test.
 const LONG_TTL_S: i64 = 1_000_000;
 /// One above etcd's maximum TTL.
-const EXCESSIVE_TTL_S: i64 = 9_000_000_001;
+pub(super) const EXCESSIVE_TTL_S: i64 = 9_000_000_001;
 
 const WEIGHTS: KindWeights = KindWeights {
     put: 220,

@@ -1,7 +1,7 @@
 //! Generates requests of the Lease service.
 
 use super::Generator;
-use super::edge_cases::EDGE_CASE_LEASES;
+use super::edge_cases::{EDGE_CASE_LEASES, EXCESSIVE_TTL_S};
 use crate::calls::Request;
 use detcd_proto::etcdserverpb::*;
 
@@ -28,7 +28,10 @@ impl Generator {
         match self.rng.below(10) {
             0..=3 if self.has_edge_cases => self.lasting_grant(id),
             0..=2 => grant_lease(id),
-            3 => Request::LeaseGrant(LeaseGrantRequest { id: 0, ttl: 1 }),
+            3 => {
+                let ttl = if self.rng.chance(100) { EXCESSIVE_TTL_S } else { 1 };
+                Request::LeaseGrant(LeaseGrantRequest { id: 0, ttl })
+            }
             4 => Request::LeaseRevoke(LeaseRevokeRequest { id }),
             5 | 6 => Request::LeaseKeepAlive(LeaseKeepAliveRequest { id }),
             7 | 8 => {
