@@ -30,8 +30,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The wall-clock time at which every run begins.
-pub const EPOCH: Duration = Duration::from_secs(1_700_000_000);
+/// The wall-clock time at which every run begins. It must be well after 2026-01-01, from which
+/// the server's revision jumps count.
+pub const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 
 /// A machine, which outlives its processes. Clones refer to the same machine.
 #[derive(Clone)]
