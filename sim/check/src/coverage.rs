@@ -9,6 +9,7 @@ use Guarantee::*;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use strum::IntoEnumIterator;
 
 /// All coverage points, each with what it means.
 pub const ALL: &[(&str, &str)] = &[
@@ -339,55 +340,12 @@ pub const REQUIRED: &[&str] = &[
 
 /// The guarantees whose checkers report when a run gave them something to check. The default sweep
 /// fails if one of them was idle in every seed.
-pub const MUST_BE_EXERCISED: &[Guarantee] = {
-    &[
-        Linearizability,
-        ApiModel,
-        Authorized,
-        Reliable,
-        NoEarlyExpiry,
-        TimelyExpiry,
-        LockFencing,
-        MutualExclusion,
-        Resumable,
-        BackupIsExact,
-        ArchiveIsExact,
-        ArchiveIsComplete,
-        CheckpointIsExact,
-        ReplicasAgree,
-        SteadyStateAvailability,
-        LoadBalancing,
-        RequestsTerminate,
-        TimelyWrites,
-        TimelyEvents,
-        TimelyFailover,
-        StableLeadership,
-        NoSpuriousRepair,
-        NoSpuriousAlarm,
-        NoSpuriousExit,
-        ElectionSafety,
-        MonotonicState,
-        LogMatching,
-        StateMachineSafety,
-        CommittedIsDurable,
-        MembershipSafety,
-        OneCluster,
-        SafeUpgrade,
-        CorruptionContained,
-        ValuesReachable,
-        Liveness,
-        DegradedAvailability,
-        BoundedQueues,
-        Observable,
-        Responsive,
-        CleanExit,
-        SpaceReclaimed,
-        RollbackRecovery,
-        RepairKeepsData,
-        ForksStayApart,
-        FreshRevisions,
-    ]
-};
+pub fn must_be_exercised() -> impl Iterator<Item = Guarantee> {
+    // These are checked together with `Reliable` or `ApiModel`, or need nothing to check.
+    const IMPLIED: [Guarantee; 7] =
+        [Unique, Bookmarkable, PrevKv, NoSpuriousDenial, RejectedIsNotApplied, NoPanic, Assertion];
+    Guarantee::iter().filter(|guarantee| !IMPLIED.contains(guarantee))
+}
 
 /// For each coverage point, the number of runs that reached it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

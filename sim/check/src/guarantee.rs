@@ -2,12 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 use sim_machine::time::Nanos;
+use strum::EnumIter;
 
 /// Separates a violation's summary from the lengthy request and response dumps.
 pub(crate) const DETAILS: &str = "\n  in detail: ";
 
 /// The guarantees that are checked. Their names appear in verdicts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, EnumIter)]
 pub enum Guarantee {
     /// No response has a lower revision than one that returned before the request started, and no
     /// two writes share a revision. With `ApiModel`, this makes the history linearizable.

@@ -22,6 +22,7 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, action: &'a Action) -> Effect<'a> 
     match action.fault {
         Fault::LoseDisk { target, loss, down_ms } => {
             let member = cluster.resolve(target);
+            cluster.event_log().observe(Observation::FilesAfterRepairs(&files(cluster)));
             let down = match loss {
                 DiskLoss::Wiped => wipe(cluster, member),
                 DiskLoss::Reverted => revert(cluster, member),
@@ -54,7 +55,8 @@ fn revert(cluster: &Cluster, member: usize) -> Undo {
 
 fn restore(cluster: &Cluster, member: usize) -> Undo {
     let all = Vec::from_iter(0..cluster.plan().options.members);
-    let backup = cluster.run_state().backup.clone();
+    // The restored cluster has only the initial members.
+    let backup = if all.contains(&member) { cluster.run_state().backup.clone() } else { None };
     // The new disk has no latency, so this never waits.
     let restored = backup.map(|backup| block_on(restored_disk(&backup, member, &all)));
     let disk = restored.transpose().expect("a backup that a member has sent should be valid");
@@ -69,7 +71,7 @@ fn replace(cluster: &Cluster, member: usize, loss: DiskLoss, other: Option<SimDi
             cluster.disk(member).roll_back_to(&other);
             record_loss(cluster, member, loss);
         }
-        None => cluster.event_log().line(format_args!("m{member} keeps its data: no copy exists")),
+        None => cluster.event_log().note(&format!("m{member} keeps its data: it has no copy")),
     }
     down
 }
@@ -104,6 +106,7 @@ fn damage(cluster: &Cluster, member: usize, mut rng: SimRng) -> Undo {
 fn record_loss(cluster: &Cluster, member: usize, loss: DiskLoss) {
     cluster.mark_log_corrupt(member);
     cluster.state(member).has_started = false;
+    cluster.state(member).is_forced = false;
     cluster.state(member).is_restored = loss == DiskLoss::Restored;
     cluster.event_log().observe(Observation::DiskLost { member, loss });
 }
@@ -121,7 +124,11 @@ async fn force(cluster: &Cluster, member: usize, down_ms: u64) {
     drop(down);
     cluster.set_forces_new_cluster(member, false);
 
-    // Another fault may keep the member down, or kill it during this start.
+    if cluster.is_held_down(member) {
+        return event_log.note(&format!("m{member} is not forced: another fault keeps it down"));
+    }
+
+    // Another fault may kill the member during this start.
     let is_current = || cluster.boots(member) == boot;
     let has_ended = || !is_current() || cluster.server(member).is_some();
     if wait_until(cluster, cluster.phase_end(), ms(5), has_ended).await.is_some() && is_current() {

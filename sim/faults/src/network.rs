@@ -62,7 +62,7 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
             })
         }
         Fault::FailPeerCalls { per_mille, for_ms } => {
-            let cause = cluster.tolerate(Cause::BrokenConnections, ALL, Duration::ZERO);
+            let cause = cluster.tolerate(Cause::FailedPeerCalls, ALL, Duration::ZERO);
             let rng = SimRng::new(cluster.plan().seed ^ cluster.event_log().now(), "peer calls");
             cluster.traffic_faults().fail_calls(Some((per_mille, rng)));
             let undo = cluster.undo(|cluster| cluster.traffic_faults().fail_calls(None));

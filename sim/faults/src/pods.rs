@@ -19,8 +19,10 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
             let is_safe = is_complete(cluster) && replicas(cluster) >= 3;
             let replaced = (0..PODS_MAX).find(|pod| cluster.is_log_corrupt(*pod));
             match if is_safe { Some(cluster.resolve(target)) } else { replaced } {
-                Some(pod) => Effect::reversible(data_loss::wipe(cluster, pod), down_ms),
-                None => skip(cluster),
+                Some(pod) if pod < replicas(cluster) => {
+                    Effect::reversible(data_loss::wipe(cluster, pod), down_ms)
+                }
+                _ => skip(cluster),
             }
         }
         Fault::Scale { replicas: wanted } if wanted > replicas(cluster) || is_complete(cluster) => {
@@ -41,7 +43,7 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
 }
 
 fn skip(cluster: &Cluster) -> Effect<'_> {
-    cluster.event_log().note("the fault is skipped, because it could destroy the quorum");
+    cluster.event_log().note("the fault is skipped: it risks the quorum, or its pod is missing");
     Effect::done()
 }
 

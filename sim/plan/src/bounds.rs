@@ -5,6 +5,7 @@
 //! so new fields are covered automatically.
 
 use crate::fault::parse_member;
+use crate::world::PODS_MAX;
 use serde::Serialize;
 use serde_json::Value;
 use std::ops::RangeInclusive;
@@ -61,7 +62,7 @@ fn range(field: &str, slots: i64) -> RangeInclusive<i64> {
         "old_members" => 0..=MEMBERS_MAX,
         "slot" => 0..=MEMBERS_MAX - 1,
         "member" | "links" | "cuts" | "between" | "remove" | "long_timeout" => 0..=slots - 1,
-        "replicas" => 1..=slots,
+        "replicas" => 1..=PODS_MAX as i64,
         // Zero would cause a division by zero or an endless run.
         "bytes_per_second" | "piece_bytes" => 1..=1 << 32,
         "lease_checkpoint_ms" | "scrub_interval_ms" => 1..=30 * DAY_MS,

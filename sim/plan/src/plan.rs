@@ -312,8 +312,7 @@ impl Plan {
             Copies | QuorumGuard => {
                 can_lose_one && accepts_all_writes && options.host_names.is_none()
             }
-            Recovery => self.world == World::MajorityDataLoss,
-            LostVolumes => self.world == World::StatefulSet,
+            Recovery | LostVolumes => self.world == check.world(),
         }
     }
 
@@ -504,11 +503,16 @@ impl Plan {
     fn validate_for_world(&self) -> Result<(), InvalidPlan> {
         let Plan { options, workload, .. } = self;
         let rules: &[(bool, &str)] = match self.world {
-            World::Cluster => return Ok(()),
+            World::Cluster => {
+                &[(!options.flags.contains_key("statefulset"), "no flag `statefulset`")]
+            }
             World::MajorityDataLoss => &[(self.second_phase.is_none(), "no `second_phase`")],
             World::StatefulSet => &[
                 (options.members <= PODS_MAX, "at most five members"),
-                (options.flags.contains_key("statefulset"), "the flag `statefulset`"),
+                (
+                    options.flags.contains_key("statefulset"),
+                    "`options.flags.statefulset = \"true\"`",
+                ),
                 (!self.changes_members(), "no membership changes by an operator"),
             ],
             World::Store => &[
@@ -518,7 +522,10 @@ impl Plan {
                 (self.duration_ms >= 100, "a `duration_ms` of at least 100"),
             ],
         };
-        let common = [(!workload.users, "no users")];
+        let common = [
+            (self.world.is_cluster() || !workload.users, "no users"),
+            (self.checks.iter().all(|it| it.world() == self.world), "no `checks` of another world"),
+        ];
 
         match rules.iter().chain(&common).find(|(holds, _)| !holds) {
             Some((_, rule)) => Err(InvalidPlan::UnsupportedByWorld(rule)),
@@ -548,6 +555,9 @@ impl Plan {
     /// The rule that a field of this fault breaks, if any.
     pub(crate) fn violated_rule(&self, fault: &Fault) -> Option<&'static str> {
         match fault {
+            // In `majority-data-loss`, this only makes the copy that `lose-disk` reverts to.
+            Fault::Rollback { .. } if self.world == World::MajorityDataLoss => None,
+            faults_of!(Corruption) if !self.world.is_cluster() => Some("`world` must be `cluster`"),
             faults_of!(DataLoss) if self.world != World::MajorityDataLoss => {
                 Some("`world` must be `majority-data-loss`")
             }
@@ -770,6 +780,31 @@ mod tests {
         assert!(matches!(read(|plan| plan.workload.operations = 0), Err(UnsupportedByWorld(_))));
         assert!(matches!(read(|plan| plan.duration_ms = 50), Err(UnsupportedByWorld(_))));
         assert_eq!(read(|plan| plan.options.thresholds.spread = 0), Err(Zero("spread")));
+    }
+
+    #[test]
+    fn plans_of_other_worlds_round_trip_through_toml() {
+        for plan in
+            (0..50).flat_map(|seed| [Plan::majority_data_loss(seed), Plan::statefulset(seed)])
+        {
+            assert_eq!(Plan::from_toml(&plan.to_toml()), Ok(plan));
+        }
+    }
+
+    #[test]
+    fn faults_checks_and_flags_of_another_world_are_rejected() {
+        for text in [
+            "checks = ['lost-volumes']",
+            "options.flags.statefulset = 'true'",
+            "actions = [{ at_ms = 1, fault = 'scale', replicas = 3 }]",
+            "actions = [{ at_ms = 1, fault = 'force-new-cluster', target = 'm0', down_ms = 1 }]",
+            "world = 'majority-data-loss'\nchecks = ['catch-up']",
+            "world = 'majority-data-loss'\n\
+             actions = [{ at_ms = 1, fault = 'bit-rot', target = 'm0', down_ms = 1 }]",
+        ] {
+            let error = Plan::from_toml(text).unwrap_err().to_string();
+            assert!(error.contains("`world`"), "{text}: {error}");
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! executes them.
 
 use crate::options::Options;
+use crate::world::World;
 use PostHealCheck::*;
 use serde::{Deserialize, Serialize};
 use strum::IntoStaticStr;
@@ -45,6 +46,15 @@ impl PostHealCheck {
     /// Its name in a plan.
     pub fn name(self) -> &'static str {
         self.into()
+    }
+
+    /// The world in which it can run.
+    pub(crate) fn world(self) -> World {
+        match self {
+            Recovery => World::MajorityDataLoss,
+            LostVolumes => World::StatefulSet,
+            _ => World::Cluster,
+        }
     }
 
     /// Describes the check for the timeline.

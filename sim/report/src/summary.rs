@@ -126,8 +126,8 @@ fn other_checks(totals: &Totals, coverage: &Coverage) -> Vec<String> {
         row(totals.silent_runs, "seeds with no successful request after a fault"),
         row(totals.full_runs, "seeds with 3 members, 3 faults and 50 responses"),
     ];
-    for guarantee in coverage::MUST_BE_EXERCISED {
-        let seeds = coverage.exercised(*guarantee);
+    for guarantee in coverage::must_be_exercised() {
+        let seeds = coverage.exercised(guarantee);
         let percent = seeds * 100 / totals.runs.max(1);
         rows.push(row(seeds, &format!("seeds ({percent} %) checked by {guarantee:?}")));
     }

@@ -31,6 +31,8 @@ pub enum Cause {
     SlowSteps,
     /// The member's connections are reset, or new ones fail.
     BrokenConnections,
+    /// Calls between members fail, which must not disturb Raft.
+    FailedPeerCalls,
     /// The member's messages to the given member are held back.
     CutFrom(usize),
     CutFromClients,
@@ -93,7 +95,7 @@ impl Cause {
             Cause::CutFrom(_) => (Tolerance::Special, backoff + timing.election + timing.lookup),
             Cause::CutFromClients => (Tolerance::Calls, backoff + timing.response),
             Cause::BadNetwork => (Tolerance::Everything, recovery + timing.lookup),
-            Cause::SlowLinks => (Tolerance::Calls, recovery),
+            Cause::SlowLinks | Cause::FailedPeerCalls => (Tolerance::Calls, recovery),
             Cause::StalledSyncs => (Tolerance::Everything, recovery),
             Cause::BadDisk => (Tolerance::Everything, recovery),
             Cause::StalledReads => (Tolerance::Calls, 0),

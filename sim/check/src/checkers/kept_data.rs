@@ -54,6 +54,9 @@ impl Checker for KeptData {
 
 impl KeptData {
     fn check(&self, files: &[File], run: &mut Run<'_>) -> Checked {
+        if self.readable.iter().all(BTreeSet::is_empty) {
+            return Ok(());
+        }
         if files.iter().any(|file| file.path.iter().any(|name| name == "set-aside")) {
             run.coverage.mark_exercised(Guarantee::RepairKeepsData);
             run.coverage.reach("files set aside after majority data loss");

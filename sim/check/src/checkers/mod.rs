@@ -98,7 +98,7 @@ pub(crate) const TABLE: &[Row] = &[
     row::<kept_data::KeptData>(FORKED, &[RepairKeepsData]),
     row::<forks::Forks>(FORKED, &[
         ForksStayApart, FreshRevisions, LogMatching, StateMachineSafety, MembershipSafety, ApiModel,
-        Unique, Reliable, Bookmarkable, PrevKv, BackupIsExact, CheckpointIsExact,
+        ReplicasAgree, Unique, Reliable, Bookmarkable, PrevKv, BackupIsExact, CheckpointIsExact,
     ]),
 
     row::<model::Model>(MODELED, &[

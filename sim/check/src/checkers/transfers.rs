@@ -10,6 +10,7 @@ pub(super) struct Transfers;
 impl Checker for Transfers {
     fn observe(&mut self, observation: &Observation<'_>, run: &mut Run<'_>) -> Checked {
         let Observation::LeaderMoved { from, to, term } = *observation else { return Ok(()) };
+        run.coverage.mark_exercised(Guarantee::StableLeadership);
         if run.view.history.leaders.range(term..).any(|(_, leader)| *leader == to) {
             return Ok(());
         }

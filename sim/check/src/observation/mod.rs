@@ -138,7 +138,7 @@ pub enum Observation<'a> {
     Disks(&'a [DurableEntry]),
     /// The durable files of each member, after a majority has lost data.
     FilesAfterLoss(&'a [Vec<File>]),
-    /// The same at the end of the run.
+    /// The same before the next loss, or at the end of the run.
     FilesAfterRepairs(&'a [Vec<File>]),
     /// The queues of a member while clients are active.
     Load { sample: &'a Load, limits: &'a LoadLimits },

@@ -161,8 +161,8 @@ impl Report {
             bail!("only {full_runs} of {runs} seeds have 3 members, 3 faults and 50 responses");
         }
 
-        for guarantee in coverage::MUST_BE_EXERCISED {
-            if self.coverage.exercised(*guarantee) == 0 {
+        for guarantee in coverage::must_be_exercised() {
+            if self.coverage.exercised(guarantee) == 0 {
                 bail!("the {guarantee:?} checker was not exercised by any seed");
             }
         }

@@ -9,11 +9,12 @@ mod tests;
 mod tree;
 
 use crate::api;
+use crate::causes::Cause;
 use crate::checker::{Checked, Checker, Run};
 use crate::guarantee::Guarantee;
 use crate::history::calls::{Request, Response};
 use crate::history::{Call, Context, History, Image, Stream, Window};
-use crate::member_set::MemberSet;
+use crate::member_set::{MemberSet, each, has};
 use crate::observation::{Configuration, ExitKind, Fact, Observation};
 use detcd_env::recorder::Event;
 use sim_machine::time::Nanos;
@@ -44,9 +45,10 @@ struct Member {
     position: NodeId,
     /// The last positions of earlier processes, each with the time of its exit.
     exits: Vec<(Nanos, NodeId)>,
-    /// The members that it has last reported, and those that it had before a forced start.
+    /// The members that it has last reported.
     members: MemberSet,
-    members_before_forcing: MemberSet,
+    /// What a forced start that is under way must achieve, if it is accepted.
+    forcing: Forced,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -54,12 +56,22 @@ struct Disk {
     tip: NodeId,
     /// The commit index that the member has reported as durable.
     commit: u64,
-    /// Files are damaged, so the member may notice a loss at any later time.
+    /// Files are damaged, so the member may notice a loss at any time until they are repaired.
     is_damaged: bool,
     /// When the disk was restored or forced into a new cluster.
     renewed_at: Option<Nanos>,
-    /// The members that a forced start had to remove.
+    forced: Forced,
+}
+
+/// The requirements for a cluster that began with a forced start. The default requires nothing.
+#[derive(Clone, Copy, Default)]
+struct Forced {
+    /// The last entry that the member had applied, which the new cluster must keep.
+    kept: NodeId,
+    /// The members that it must remove.
     excluded: MemberSet,
+    /// The first term in which the member has led the new cluster.
+    term: Option<u64>,
 }
 
 #[allow(clippy::large_enum_variant)] // Nearly all are calls, the largest variant.
@@ -75,6 +87,11 @@ impl Checker for Forks {
             Observation::Fact { member, fact } => return self.follow(member, fact, run),
             Observation::Reported { member, event: &Event::Recovered { commit, applied, .. } } => {
                 return self.recover(member, commit.max(applied), run);
+            }
+            Observation::Reported { member, event: &Event::RoleChanged { term, leader, .. } }
+                if let Some(&leader) = run.view.ids.get(&leader) =>
+            {
+                return self.check_leader(member, leader, term, run);
             }
             Observation::Applying { member, ref request, .. } => {
                 let position = self.member(member).position;
@@ -93,16 +110,20 @@ impl Checker for Forks {
                 member.copy = member.disk;
             }
             Observation::DiskLost { member, loss } => self.lose_disk(member, loss, run),
-            Observation::Forced { member, since } => {
-                let Member { disk, members_before_forcing, .. } = self.member(member);
-                disk.renewed_at = Some(since);
-                disk.excluded = *members_before_forcing & !(1 << member);
-                run.coverage.reach("forced into a new cluster");
+            Observation::CauseEnded { cause: Cause::Damage, members } => {
+                each(members).for_each(|member| self.member(member).disk.is_damaged = false);
             }
-            Observation::Forcing { member } => {
+            Observation::Forcing { member: slot } => {
                 self.may_fork = true;
-                let member = self.member(member);
-                member.members_before_forcing = member.members;
+                let Member { disk, members, forcing, .. } = self.member(slot);
+                let kept = if disk.is_damaged { NodeId::default() } else { disk.tip };
+                *forcing = Forced { kept, excluded: *members & !(1 << slot), term: None };
+            }
+            Observation::Forced { member, since } => {
+                let Member { disk, forcing, .. } = self.member(member);
+                disk.renewed_at = Some(since);
+                disk.forced = *forcing;
+                run.coverage.reach("forced into a new cluster");
             }
             Observation::BackupKept => self.kept_backup = self.last_backup,
 
@@ -170,6 +191,27 @@ impl Forks {
         Ok(())
     }
 
+    /// Checks that a forced member and the members that it has removed never lead each other.
+    fn check_leader(&mut self, member: usize, leader: usize, term: u64, run: &Run<'_>) -> Checked {
+        let Member { disk, forcing, .. } = self.member(member);
+        if member == leader {
+            // It may be elected before its start is known to be accepted.
+            forcing.term.get_or_insert(term);
+            disk.forced.term.get_or_insert(term);
+            return Ok(());
+        }
+
+        // A message from before the forced start may still arrive.
+        let follows_excluded = has(disk.forced.excluded, leader);
+        let other = self.member(leader).disk.forced;
+        let is_excluded = has(other.excluded, member) && other.term.is_some_and(|it| it <= term);
+        if follows_excluded || is_excluded {
+            let text = format!("m{member} follows m{leader} although a forced start parted them");
+            return run.fail(Guarantee::MembershipSafety, text);
+        }
+        Ok(())
+    }
+
     /// Moves a member through the tree, according to a fact that it has reported.
     fn follow(&mut self, member: usize, fact: Fact, run: &mut Run<'_>) -> Checked {
         let position = self.member(member).position;
@@ -185,10 +227,12 @@ impl Forks {
                     let text = format!("m{member} applied {index} after {previous}");
                     return run.fail(Guarantee::StateMachineSafety, text);
                 }
+                run.coverage.mark_exercised(Guarantee::LogMatching);
                 let node = self.tree.commit(position, term, checksum, run.now);
                 return self.move_to(member, node, run);
             }
             Fact::Applied { index, revision, state_hash, .. } => {
+                run.coverage.mark_exercised(Guarantee::StateMachineSafety);
                 let node = self.tree.node_mut(position);
                 node.entry.revision.get_or_insert(revision);
                 if *node.state_hash.get_or_insert(state_hash) != state_hash {
@@ -288,7 +332,11 @@ impl Forks {
             let reason = format!("revisions up to {used} existed before its new cluster");
             return Err(put.violation(Guarantee::FreshRevisions, &reason));
         }
-        if members & disk.excluded != 0 {
+        if !self.tree.contains(disk.tip, disk.forced.kept) {
+            let reason = "its forced start has discarded entries that it had applied";
+            return Err(put.violation(Guarantee::ForksStayApart, reason));
+        }
+        if members & disk.forced.excluded != 0 {
             let reason = format!("after a forced start, it still has the members {members:b}");
             return Err(put.violation(Guarantee::MembershipSafety, &reason));
         }

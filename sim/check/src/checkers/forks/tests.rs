@@ -1,13 +1,29 @@
+//! Unit tests of the checker that follows forks.
+
 use crate::checkers::fixture::Fixture;
 use crate::guarantee::Guarantee;
 use crate::history::calls::Response;
 use crate::history::requests;
 use crate::observation::{Configuration, Fact, Observation};
+use detcd_env::recorder::{Event, RoleName};
 use detcd_proto::etcdserverpb::{PutRequest, PutResponse, ResponseHeader};
 use detcd_proto::raftpb;
 use detcd_proto::raftpb::request::Op;
 use sim_plan::fault::DiskLoss;
 use sim_plan::{Plan, World};
+
+const EMPTY_RECOVERY: Event = Event::Recovered {
+    member: 1,
+    term: 0,
+    vote: 0,
+    last_index: 0,
+    commit: 0,
+    applied: 0,
+    revision: 1,
+    state_hash: 0,
+    is_lost: false,
+    is_recovering: false,
+};
 
 /// Has `member` apply, as its first entry, a put of `value`.
 fn apply_put(cluster: &mut Fixture, member: usize, value: &'static str) {
@@ -108,4 +124,38 @@ fn forced_start_must_remove_the_other_members() {
     cluster.rejects(Guarantee::MembershipSafety, cluster.returned(number, &put_response(3)));
     cluster.accepts(has_voters(0b010));
     cluster.accepts(cluster.returned(number, &put_response(3)));
+}
+
+/// A cluster in which m0, which has put "old", was forced away from m1 and m2.
+fn forced() -> Fixture {
+    let mut cluster = unforked();
+    let configuration = Configuration { voters: 0b111, ..Default::default() };
+    cluster
+        .accepts(Observation::Fact { member: 0, fact: Fact::Members { index: 1, configuration } });
+    cluster.accepts(Observation::Forcing { member: 0 });
+    cluster.accepts(Observation::Forced { member: 0, since: 0 });
+    cluster.wait(1);
+    cluster
+}
+
+#[test]
+fn forced_start_must_keep_what_the_member_had_applied() {
+    let mut cluster = forced();
+    cluster.accepts(Observation::Gone { member: 0 });
+    cluster.report(0, EMPTY_RECOVERY);
+    apply_put(&mut cluster, 0, "newer");
+
+    let number = cluster.call(0, requests::put("a", "newest".into()));
+    cluster.rejects(Guarantee::ForksStayApart, cluster.returned(number, &put_response(3)));
+}
+
+#[test]
+fn forced_member_and_former_members_never_follow_each_other() {
+    let follows = |leader, term| Event::RoleChanged { role: RoleName::Follower, term, leader };
+    let mut cluster = forced();
+    cluster.report(0, Event::RoleChanged { role: RoleName::Leader, term: 5, leader: 1 });
+
+    cluster.report(1, follows(1, 4));
+    cluster.rejects_report(Guarantee::MembershipSafety, 1, follows(1, 5));
+    cluster.rejects_report(Guarantee::MembershipSafety, 0, follows(2, 6));
 }
