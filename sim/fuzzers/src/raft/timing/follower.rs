@@ -56,7 +56,8 @@ fn report_timeouts(cluster: &mut Cluster, follower: NodeId) -> u32 {
     cluster.core(follower).report_election_timeout(follower, own_ms);
 
     let mut turns = 0;
-    for voter in cluster.voters[1..].to_vec() {
+    let followers = cluster.voters[1..].to_vec();
+    for voter in followers {
         if voter == follower {
             continue;
         }
