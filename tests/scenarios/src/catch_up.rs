@@ -31,6 +31,26 @@ fn follower_behind_the_retained_log_needs_a_snapshot() {
     });
 }
 
+#[test]
+fn installed_snapshot_is_not_reported_as_a_compaction() {
+    let scenario = Scenario::new().flag("snapshot-count", 10).flag("snapshot-catchup-entries", 1);
+    scenario.run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        cluster.stop(2).await;
+        put_keys(&cluster.client(0), 100).await;
+        sleep(secs(10)).await;
+        cluster.restart(2);
+        assert!(catches_up_from_a_snapshot(&cluster).await);
+
+        let client = cluster.client(2);
+        let compacted_at = async || client.metric("etcd_debugging_mvcc_db_compaction_last").await;
+        assert_eq!(compacted_at().await, Ok(0.0));
+
+        client.compact(2).await.unwrap();
+        eventually(secs(1), async || compacted_at().await.unwrap() > 0.0).await;
+    });
+}
+
 /// The same task reclaims space and installs snapshots.
 #[test]
 fn snapshot_does_not_wait_until_the_file_system_has_freed_space() {

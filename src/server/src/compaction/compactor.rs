@@ -41,21 +41,22 @@ impl Compactor {
             let started_at = self.context.clock.now();
             let revision = self.sweep().await;
 
+            // Installing a snapshot also wakes this task, but is not a compaction.
             if !self.sweep_progress.is_done(revision) {
-                // etcd logs the same message.
-                let text = "finished scheduled compaction";
-                tracing::info!("compact-revision" = revision, "{text}");
+                self.report_finished(revision, started_at);
             }
             self.sweep_progress.mark_done(revision);
-
-            let took_ms = self.ms_since(started_at);
-            self.context.metrics.mvcc_db_compaction_total_duration_milliseconds.observe(took_ms);
-            let wall_secs = self.context.clock.wall().as_secs();
-            self.context
-                .metrics
-                .mvcc_db_compaction_last
-                .set(i64::try_from(wall_secs).unwrap_or(i64::MAX));
         }
+    }
+
+    fn report_finished(&self, revision: i64, started_at: MonotonicTime) {
+        // etcd logs the same message.
+        tracing::info!("compact-revision" = revision, "finished scheduled compaction");
+
+        let metrics = &self.context.metrics;
+        metrics.mvcc_db_compaction_total_duration_milliseconds.observe(self.ms_since(started_at));
+        let wall_secs = self.context.clock.wall().as_secs();
+        metrics.mvcc_db_compaction_last.set(i64::try_from(wall_secs).unwrap_or(i64::MAX));
     }
 
     /// Removes all compacted records in bounded steps, between which the other tasks run. Returns
