@@ -51,7 +51,8 @@ impl HostPolicy {
     /// an attacker's site and currently resolve to this server (DNS rebinding, CVE-2018-5702).
     pub(crate) fn rejection<B>(&self, request: &Request<B>) -> Option<String> {
         let host = host(request);
-        if self.hosts.is_empty() || self.hosts.iter().any(|known| without_brackets(known) == host) {
+        let is_host = |known: &String| without_brackets(known).eq_ignore_ascii_case(host);
+        if self.hosts.is_empty() || self.hosts.iter().any(is_host) {
             return None;
         }
         Some(format!(
@@ -136,7 +137,7 @@ impl HostPolicy {
 
 /// Whether `host` is one that no web site can point at this server.
 fn is_fixed(host: &str) -> bool {
-    host == "localhost" || host.parse::<IpAddr>().is_ok()
+    host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok()
 }
 
 /// An origin as browsers send it: without the default port of its scheme.
@@ -191,6 +192,17 @@ mod tests {
         let origins = Url::parse_list("http://a.example:80,https://b.example:8443");
         let hosts = ["good.example".to_string(), "::1".to_string()];
         HostPolicy::new(&Origins::Listed(origins.unwrap()), &hosts)
+    }
+
+    #[test]
+    fn host_names_match_in_any_case() {
+        let request = |host: &str| {
+            let builder = Request::builder().header("host", host);
+            builder.header("origin", format!("http://{host}")).body(()).unwrap()
+        };
+
+        assert!(policy().origin_rejection(&request("LOCALHOST:2379"), false).is_none());
+        assert_eq!(policy().rejection(&request("Good.Example")), None);
     }
 
     #[test]
