@@ -92,9 +92,9 @@ impl PeerService {
         let reason = format!(
             "{CLUSTER_ID_MISMATCH}: the sender is in cluster {:x}, the receiver in {:x}. After a \
              restore: stop all members, and restore the same backup on each, with the same \
-             --initial-cluster and --initial-cluster-token. Otherwise: all initial members need \
-             the same values for these two flags, and a member added later needs \
-             --initial-cluster-state existing",
+             --initial-cluster, --initial-cluster-token, --bump-revision and --revision-jump. \
+             Otherwise: all initial members need the same values for the first two flags, and a \
+             member added later needs --initial-cluster-state existing",
             header.cluster_id, self.context.settings.cluster_id
         );
         Err(self.reject(header, reason))

@@ -43,6 +43,27 @@ async fn a_restore_can_begin_at_a_given_revision() {
 }
 
 #[test]
+fn restore_says_whether_the_jump_finds_an_unused_revision() {
+    let cluster = Cluster::start(&binary(), 1, &[]).unwrap();
+    let dir = scratch_dir("ahead").unwrap();
+    let file = dir.join("backup.db");
+    ctl(&cluster.endpoints().remove(0), &format!("snapshot save {}", file.display()));
+    let advice = |name: &str, flags: &[&str]| {
+        let mut restore = detcdutl();
+        restore.args(["snapshot", "restore"]).args(flags).arg("--data-dir");
+        let output = restore.arg(dir.join(name)).arg(&file).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+
+    let by_default = advice("default", &[]);
+    assert!(by_default.contains("the cluster jumps"), "{by_default}");
+    let ahead = advice("ahead", &["--bump-revision=1000000000000000", "--mark-compacted"]);
+    assert!(ahead.contains("is ahead of the clock"), "{ahead}");
+    std::fs::remove_dir_all(dir).unwrap();
+}
+
+#[test]
 fn restore_rejects_an_incomplete_or_excessive_revision_bump() {
     let dir = scratch_dir("refused").unwrap();
     let data_dir = dir.join("data");

@@ -14,7 +14,8 @@ use detcd_config::url::Url;
 use detcd_env::escape::shell_word;
 use detcd_env::{Disk, RealDisk, Resolver};
 use detcd_net::check_advertised;
-use detcd_state::mvcc::{HashResult, JumpFinder, Jumps};
+use detcd_proto::etcdserverpb::AlarmType;
+use detcd_state::mvcc::{HashResult, JumpFinder, Jumps, revision_at};
 use detcd_storage::{
     BackupDefect, BackupError, BackupFile, BackupStatus, RestoreOptions, Wal, initial_cluster,
     is_restore_unfinished, restore,
@@ -24,6 +25,7 @@ use restore_lock::RestoreLock;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 use table::{size, table};
 
 /// `detcdctl backup` names its files like `detcd-20261231-235959.db`.
@@ -284,14 +286,34 @@ async fn restore_member(args: Restore) -> Result<()> {
         options.data_dir.display()
     );
     for alarm in &restored.alarms {
+        let outcome = match alarm {
+            AlarmType::Nospace => "It clears when the restored members have enough space",
+            AlarmType::None | AlarmType::Corrupt => {
+                "Once the restored members are running, clear it with `detcdctl alarm disarm`"
+            }
+        };
         eprintln!(
-            "Warning: the {} alarm is active in this backup, and stays active. Once the restored \
-             members are running, clear it with `detcdctl alarm disarm`.",
+            "Warning: the {} alarm is active in this backup. {outcome}.",
             alarm.as_str_name()
         );
     }
+    explain_revision(restored.revision, &options);
     advise(&backup, &options).await;
     Ok(())
+}
+
+/// Says what becomes of the restored `revision`, which a jump takes from the clock.
+fn explain_revision(revision: i64, options: &RestoreOptions) {
+    let wall = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    if revision > revision_at(wall) {
+        eprintln!(
+            "Warning: revision {revision} is ahead of the clock, so a jump cannot find an unused \
+             revision. If clients have seen a later one, or you restore again before the clock \
+             catches up, pass a --bump-revision-to above every revision that they have seen."
+        );
+    } else if options.bump_revision.is_none() {
+        eprintln!("When it starts, the cluster jumps to a revision that no client has seen.");
+    }
 }
 
 /// Converts a flag value to a path, treating an empty value as unset.
