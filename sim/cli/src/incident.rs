@@ -102,8 +102,8 @@ pub(crate) enum ReadIncidentError {
 /// An error from [`Incident::render`].
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RenderError {
-    /// The `majority-data-loss` and `store` modes generate their faults at run time.
-    #[error("no timeline is available for modes that generate faults at run time")]
+    /// The store fuzzer generates its faults at run time.
+    #[error("no timeline is available for the store fuzzer")]
     FaultsNotInPlan,
     /// The run panicked with this text, or was not asked to keep its trace.
     #[error("the run panicked and left no record: {0}")]
@@ -330,7 +330,7 @@ impl Group {
         match self {
             Group::NoLeader => "The three causes of \"no leader\"",
             Group::KnownOutage => "Publicly reported outages",
-            Group::OtherDocumented => "Corruption and space exhaustion",
+            Group::OtherDocumented => "Corruption, full disks and stalled disks",
             Group::Recorded => "Recorded outages",
             Group::Found => "Fixed bugs found by the simulator",
         }

@@ -71,7 +71,10 @@ impl RunStats {
 pub(crate) fn compare(incident: &Incident, changes: &[Change], seeds: u64) -> Result<String> {
     let mut original = only_faults(&incident.plan);
     let is_transfer = |fault: &Fault| matches!(fault, Fault::TransferLeader { .. });
-    if !original.world.is_cluster() || original.actions.iter().all(|one| is_transfer(&one.fault)) {
+    if !original.world.is_cluster() {
+        bail!("{} has another `world` than `cluster`, so it cannot be compared", incident.name);
+    }
+    if original.actions.iter().all(|one| is_transfer(&one.fault)) {
         bail!("{} lists no faults, so there is nothing to compare", incident.name);
     }
 

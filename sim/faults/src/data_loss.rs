@@ -14,6 +14,7 @@ use sim_cluster::owned::Undo;
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskFaults;
 use sim_machine::random::SimRng;
+use sim_machine::time::MILLISECOND;
 use sim_plan::fault::{Action, DiskLoss, Fault};
 use sim_plan::faults_of;
 use std::path::Path;
@@ -115,6 +116,10 @@ fn record_loss(cluster: &Cluster, member: usize, loss: DiskLoss) {
 async fn force(cluster: &Cluster, member: usize, down_ms: u64) {
     let event_log = cluster.event_log();
     let down = cluster.hold_down(member, /* power_cut */ false);
+    if event_log.now() + down_ms * MILLISECOND >= cluster.phase_end() {
+        event_log.note(&format!("m{member} is not forced: the run ends before it would start"));
+        return sleep_ms(down_ms).await;
+    }
     sleep_ms(down_ms).await;
 
     let since = event_log.now();
@@ -133,6 +138,10 @@ async fn force(cluster: &Cluster, member: usize, down_ms: u64) {
     let has_ended = || !is_current() || cluster.server(member).is_some();
     if wait_until(cluster, cluster.phase_end(), ms(5), has_ended).await.is_some() && is_current() {
         cluster.state(member).is_forced = true;
+        // Clients call only the initial members, and this may be an added one.
+        if !cluster.endpoints().contains(&member) {
+            cluster.run_state().healed_members.push(member);
+        }
         event_log.observe(Observation::Forced { member, since });
     }
 }

@@ -20,6 +20,10 @@ pub(crate) fn start<'a>(cluster: &'a Cluster, fault: &'a Fault) -> Effect<'a> {
             let replaced = (0..PODS_MAX).find(|pod| cluster.is_log_corrupt(*pod));
             match if is_safe { Some(cluster.resolve(target)) } else { replaced } {
                 Some(pod) if pod < replicas(cluster) => {
+                    if pod != cluster.resolve(target) {
+                        let text = format!("m{pod} loses its volume instead: it is not back yet");
+                        cluster.event_log().note(&text);
+                    }
                     Effect::reversible(data_loss::wipe(cluster, pod), down_ms)
                 }
                 _ => skip(cluster),

@@ -10,7 +10,7 @@ use crate::clients::{Weights, Workload};
 use crate::fault::describe::targets_trigger;
 use crate::fault::{Action, Fault, FaultKind};
 use crate::nemesis::PlanContext;
-use crate::options::{HostNames, Mode, NORMAL_CLOCK_RATES, Options, Size};
+use crate::options::{HostNames, Mode, NORMAL_CLOCK_RATES, Options, Size, Transport};
 use crate::post_heal_check::{PostHealCheck, supports_large_keyspace};
 use crate::second_phase::Phase;
 use crate::world::{PODS_MAX, World};
@@ -144,6 +144,9 @@ pub enum InvalidPlan {
         /// The field of `[options]` that sets it.
         option: &'static str,
     },
+    /// `[options.limits]` has a name that the simulator does not know.
+    #[error("there is no limit `{0}`; delete it from `[options.limits]`")]
+    UnknownLimit(String),
     /// All request weights are zero.
     #[error("at least one of the `weights` must be above 0")]
     NoRequests,
@@ -487,6 +490,9 @@ impl Plan {
                 return Err(InvalidPlan::OptionAsFlag { flag, option });
             }
         }
+        if let Some(name) = options.limits.keys().find(|name| !settings::is_limit(name)) {
+            return Err(InvalidPlan::UnknownLimit(name.clone()));
+        }
         if self.workload.weights == Weights::default() {
             return Err(InvalidPlan::NoRequests);
         }
@@ -510,20 +516,28 @@ impl Plan {
             World::StatefulSet => &[
                 (options.members <= PODS_MAX, "at most five members"),
                 (
-                    options.flags.contains_key("statefulset"),
+                    options.flags.get("statefulset").is_some_and(|value| value == "true"),
                     "`options.flags.statefulset = \"true\"`",
                 ),
+                (options.transport != Transport::MadsimTonic, "members that use TCP"),
                 (!self.changes_members(), "no membership changes by an operator"),
             ],
             World::Store => &[
                 (self.all_actions().next().is_none(), "no actions"),
                 (options.members == 1, "one member"),
+                (workload.lock_clients == 0, "no `lock_clients`"),
+                (workload.diagnose_at_ms.is_none(), "no `diagnose_at_ms`"),
                 (workload.operations > 0, "some `operations`"),
                 (self.duration_ms >= 100, "a `duration_ms` of at least 100"),
             ],
         };
+        let is_cluster = self.world.is_cluster();
+        let has_real_clients = workload.real_lock_clients + workload.real_watch_clients > 0;
         let common = [
-            (self.world.is_cluster() || !workload.users, "no users"),
+            (is_cluster || self.mode == Mode::Safety, "the mode `safety`"),
+            (is_cluster || !workload.users, "no users"),
+            (is_cluster || !workload.archiver, "no `archiver`"),
+            (is_cluster || !has_real_clients, "no `real_lock_clients` or `real_watch_clients`"),
             (self.checks.iter().all(|it| it.world() == self.world), "no `checks` of another world"),
         ];
 
@@ -746,9 +760,7 @@ mod tests {
 
         assert!(!is_rejected(|_| {}));
         assert!(is_rejected(|plan| plan.options.members += 1));
-        assert!(
-            is_rejected(|plan| plan.options.transport = crate::options::Transport::MadsimTonic)
-        );
+        assert!(is_rejected(|plan| plan.options.transport = Transport::MadsimTonic));
         assert!(is_rejected(|plan| plan.actions = plan.first_actions()));
     }
 
@@ -761,6 +773,32 @@ mod tests {
         let result = Plan::from_toml(&plan.to_toml());
 
         assert_eq!(result, Err(InvalidPlan::TooShortForCondition(minimum)));
+    }
+
+    #[test]
+    fn worlds_reject_settings_that_would_raise_false_alarms() {
+        let pods = "world = 'statefulset'\noptions.flags.statefulset";
+        let losses = "world = 'majority-data-loss'";
+        assert!(Plan::from_toml(&format!("{pods} = 'true'")).is_ok());
+        assert!(Plan::from_toml(losses).is_ok());
+
+        for text in [
+            format!("{pods} = 'false'"),
+            format!("{pods} = 'true'\noptions.transport = 'madsim-tonic'"),
+            format!("{losses}\nmode = 'liveness'"),
+            format!("{losses}\nworkload.archiver = true"),
+            format!("{losses}\nworkload.real_lock_clients = 1"),
+        ] {
+            let result = Plan::from_toml(&text);
+            assert!(matches!(result, Err(InvalidPlan::UnsupportedByWorld(_))), "{text}");
+        }
+    }
+
+    #[test]
+    fn unknown_limit_is_rejected() {
+        let result = Plan::from_toml("options.limits.max_json_bytes = 1000");
+
+        assert_eq!(result, Err(InvalidPlan::UnknownLimit("max_json_bytes".into())));
     }
 
     #[test]

@@ -82,6 +82,10 @@ const LIMITS: [(&str, u64, u64); 7] = [
     ("rollback_time_ms", 3_000, 10_000),
 ];
 
+pub(crate) fn is_limit(name: &str) -> bool {
+    LIMITS.iter().any(|(known, ..)| *known == name)
+}
+
 /// Generates values for a random subset of `LIMITS`. Each is included with a chance of 20%.
 pub(crate) fn generate_limits(seed: u64) -> BTreeMap<String, u64> {
     let mut rng = SimRng::new(seed, "options/limits");

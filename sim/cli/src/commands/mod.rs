@@ -67,7 +67,7 @@ enum Command {
     },
     /// Run the `cargo test` suite: trace hashes, incidents, both fuzzers and 2,000 seeds
     Test(SweepArgs),
-    /// Run the scripted tests in tests/scenarios
+    /// Build and run the scripted tests in tests/scenarios (needs the source checkout)
     Scenario(sim_report::scenario::Args),
     /// List the incidents that can be replayed
     Incidents,

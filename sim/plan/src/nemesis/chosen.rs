@@ -28,11 +28,16 @@ pub(crate) const GROUPS: [(FaultKind, &[&str]); 11] = [
 ];
 
 /// Classes that occur only in plans which are built around them, and the mode of those plans.
-const NOT_CHOOSABLE: [(&str, &str); 4] = [
+const NOT_CHOOSABLE: [(&str, &str); 9] = [
     ("rollback", "crash-and-corrupt"),
     ("data-stall", "availability"),
     ("slow-steps", "dense"),
     ("greedy", "safety"),
+    ("lose-disk", "majority-data-loss"),
+    ("force-new-cluster", "majority-data-loss"),
+    ("replace-volume", "statefulset"),
+    ("scale", "statefulset"),
+    ("api-server-outage", "statefulset"),
 ];
 
 /// A plan has at most one upgrade.
