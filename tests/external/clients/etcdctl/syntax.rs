@@ -46,6 +46,7 @@ impl Server {
         ];
         let flags = [
             format!("--listen-client-urls={}", urls.join(",")),
+            format!("--advertise-client-urls={}", urls[0]),
             format!("--cert-file={}", certificates.certificate()),
             format!("--key-file={}", certificates.key()),
         ];
