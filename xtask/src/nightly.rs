@@ -29,8 +29,13 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     stage("other-machines", 60, cross::run),
 ];
 
-/// This test starts a server on a directory restored by detcdutl, which etcd cannot read.
-const DETCD_ONLY_ARCHIVE_TEST: &str = "unverifiable_history_starts_exactly_one_new_generation";
+const DETCD_ONLY_ARCHIVE_TESTS: [&str; 3] = [
+    // This test starts a server on a directory restored by detcdutl, which etcd cannot read.
+    "unverifiable_history_starts_exactly_one_new_generation",
+    // etcd's revision never jumps.
+    "forced_cluster_that_jumped_over_archived_writes_is_not_joined",
+    "forced_cluster_that_lost_nothing_begins_a_generation_after_its_jump",
+];
 
 /// Runs the suites that contain property tests with a new seed. `cargo test` always uses seed 1.
 fn properties(sh: &Shell) -> Result {
@@ -122,9 +127,8 @@ fn archive(sh: &Shell) -> Result {
         tools::etcdutl_release(sh, version)?;
         sh.set_var("DETCD_ETCD", &etcd);
 
-        let only_for_detcd = format!("--skip={DETCD_ONLY_ARCHIVE_TEST}");
-        let tests =
-            cmd!(sh, "cargo test --test cluster archive:: -- --include-ignored {only_for_detcd}");
+        let skips = DETCD_ONLY_ARCHIVE_TESTS.map(|test| format!("--skip={test}"));
+        let tests = cmd!(sh, "cargo test --test cluster archive:: -- --include-ignored {skips...}");
         tests.env("DETCD_PROGRAM", etcd).run()?;
     }
 
@@ -221,13 +225,18 @@ fn use_release_and_new_etcd(sh: &Shell) -> Result {
 
 #[cfg(test)]
 mod tests {
-    use super::{DETCD_ONLY_ARCHIVE_TEST, NIGHTLY};
+    use super::{DETCD_ONLY_ARCHIVE_TESTS, NIGHTLY};
 
     #[test]
-    fn archive_test_that_is_excluded_for_etcd_exists() {
-        let tests = include_str!("../../tests/cluster/archive/recovery.rs");
+    fn archive_tests_that_are_excluded_for_etcd_exist() {
+        let tests = concat!(
+            include_str!("../../tests/cluster/archive/continuity.rs"),
+            include_str!("../../tests/cluster/archive/recovery.rs"),
+        );
 
-        assert!(tests.contains(&format!("fn {DETCD_ONLY_ARCHIVE_TEST}(")));
+        for name in DETCD_ONLY_ARCHIVE_TESTS {
+            assert!(tests.contains(&format!("fn {name}(")), "{name}");
+        }
     }
 
     #[test]

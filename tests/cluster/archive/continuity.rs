@@ -8,7 +8,7 @@ use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use harness::{Archiver, Run, retry, signal};
+use harness::{Archiver, Run, is_etcd, retry, signal};
 use std::fs;
 use std::process::Command;
 
@@ -55,8 +55,13 @@ fn force_new_cluster(testbed: &mut Testbed, archiver: &Archiver, jumps: bool) ->
     for member in 0..SURVIVOR {
         testbed.cluster.kill(member)?;
     }
-    let jump_flag = format!("--revision-jump={jumps}");
-    start_with_long_log(testbed, SURVIVOR, &["--force-new-cluster", &jump_flag])
+
+    let mut flags = vec!["--force-new-cluster"];
+    // etcd never jumps, and rejects the flag.
+    if !jumps && !is_etcd(&crate::binary()) {
+        flags.push("--revision-jump=false");
+    }
+    start_with_long_log(testbed, SURVIVOR, &flags)
 }
 
 /// Resumes the archiver, which must exit without archiving anything from the new history.

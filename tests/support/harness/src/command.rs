@@ -21,11 +21,15 @@ pub fn detcdutl() -> Command {
     Command::new(binary("detcdutl"))
 }
 
+/// Whether the `server` binary is etcd rather than detcd.
+pub fn is_etcd(server: &Path) -> bool {
+    !Command::new(server).arg("--version").run_ok().contains("detcd")
+}
+
 /// Panics unless `server` is etcd. Call this before recording expected responses, since comparing
 /// detcd with its own recording would prove nothing.
 pub fn assert_is_etcd(server: &Path) {
-    let version = Command::new(server).arg("--version").run_ok();
-    assert!(!version.contains("detcd"), "recording requires DETCD_PROGRAM to point to etcd");
+    assert!(is_etcd(server), "recording requires DETCD_PROGRAM to point to etcd");
 }
 
 /// A program's exit status and output. Invalid UTF-8 is replaced with U+FFFD.

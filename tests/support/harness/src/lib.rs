@@ -64,7 +64,7 @@ mod wait;
 pub use archiver::Archiver;
 pub use cargo::binary;
 pub use cluster::{Cluster, Member};
-pub use command::{Output, Run, assert_is_etcd, detcdctl, detcdutl, signal, wait_or_kill};
+pub use command::{Output, Run, assert_is_etcd, detcdctl, detcdutl, is_etcd, signal, wait_or_kill};
 pub use frozen::FrozenFileSystem;
 pub use scratch::{free_ports, scratch_dir};
 pub use shell_session::ShellSession;
