@@ -59,6 +59,7 @@ jobs:
           - advisories
           - clients
           - operations
+          - archive
           - tutorials
           - simulator
           - services

@@ -15,6 +15,7 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     stage("advisories", 30, advisories::run),
     stage("clients", 90, clients),
     stage("operations", 90, operations),
+    stage("archive", 60, archive),
     stage("tutorials", 60, tutorials),
     stage("simulator", 120, simulator),
     stage("services", 60, application::services),
@@ -93,8 +94,7 @@ fn clients(sh: &Shell) -> Result {
     Ok(external(sh, "bridge::").run()?)
 }
 
-/// Tests operator workflows: configuration, upgrading from the previous release, monitoring, and
-/// continuous backup to a real S3 server.
+/// Tests operator workflows: configuration, upgrading from the previous release, and monitoring.
 fn operations(sh: &Shell) -> Result {
     require(cmd!(sh, "unshare --user --map-root-user --net ip link set lo up"));
     tools::etcd(sh)?;
@@ -110,12 +110,10 @@ fn operations(sh: &Shell) -> Result {
     external(sh, "upgrade::").run()?;
 
     sh.set_var("DETCD_PROMETHEUS", tools::debian(sh, "prometheus", "prometheus")?);
-    external(sh, "monitoring::alerts").run()?;
-
-    archive(sh)
+    Ok(external(sh, "monitoring::alerts").run()?)
 }
 
-/// Tests archiving against detcd and etcd, and undo against a Kubernetes API server.
+/// Tests archiving detcd and etcd to a real S3 server, and undo against a Kubernetes API server.
 fn archive(sh: &Shell) -> Result {
     require_binaries(&["python3"]);
     tools::conda(sh, "weed", "seaweedfs");

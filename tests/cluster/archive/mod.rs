@@ -3,7 +3,7 @@
 //! The *target* is the directory or bucket that holds an archive: base snapshots (*bases*) and
 //! *segments* containing the subsequent revisions. A *generation* is an unbroken revision sequence.
 //!
-//! The ignored tests need third-party tools, which `cargo xtask nightly operations` fetches:
+//! The ignored tests need third-party tools, which `cargo xtask nightly archive` fetches:
 //! SeaweedFS's `weed` on the `PATH`, and etcd.
 //!
 //! | Variable | Meaning |
