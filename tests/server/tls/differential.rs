@@ -19,7 +19,7 @@ use serde::Deserialize;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
@@ -184,6 +184,21 @@ fn variable(name: &str) -> Option<u64> {
     Some(std::env::var(name).ok()?.parse().expect("variable should be a number"))
 }
 
+/// Name constraints on IPv4 addresses do not apply to the mapped form, so it must grant nothing.
+#[test]
+fn ipv4_mapped_address_matches_no_host() {
+    let matching_hosts = |address: &[u8]| {
+        let ca = Subject::new().ca();
+        let leaf = Subject::new().named(IP, address);
+        let case = Case { trusted: ca.signed_by(&ca), sent: leaf.signed_by(&ca) };
+        verify_with_detcd(&case, &Files::new()).unwrap().matching_hosts
+    };
+    let address = Ipv4Addr::new(10, 0, 0, 1);
+
+    assert_eq!(matching_hosts(&address.octets()), ["10.0.0.1"]);
+    assert!(matching_hosts(&address.to_ipv6_mapped().octets()).is_empty());
+}
+
 #[test]
 #[ignore = "needs Go; the `chains` stage runs it"]
 fn accepted_chains_have_the_identity_that_go_derives() {
@@ -218,7 +233,9 @@ fn accepted_chains_have_the_identity_that_go_derives() {
             let is_about_names = NAME_ERRORS.iter().any(|part| error.contains(part));
             // Go also limits the numbers in an attribute's OID, but that attribute is not a name.
             let is_about_oid = error.ends_with("invalid attribute type");
-            assert!(!is_about_names || is_about_oid, "{error}\n{}", case.sent);
+            // Go 1.27 reads such an address and then forbids it. In detcd, it matches no host.
+            let is_mapped = error.ends_with("IPv4-mapped IPv6 address");
+            assert!(!is_about_names || is_about_oid || is_mapped, "{error}\n{}", case.sent);
         }
 
         // A CA that cannot verify this chain can still have parsed and approved the leaf's names.
