@@ -28,8 +28,8 @@ pub(super) fn render(rows: &[Row], measurements: &Measurements) -> String {
 pub(super) fn rewrite_page(table: &str) -> io::Result<()> {
     let page = fs::read_to_string(PAGE)?;
     let (before, rest) = page.split_once(HEADER).expect("the page has the table");
-    let (_, after) = rest.split_once("\n\n").expect("a blank line follows the table");
-    fs::write(PAGE, format!("{before}{table}\n{after}"))
+    let after: String = rest.split_inclusive('\n').skip_while(|row| row.starts_with('|')).collect();
+    fs::write(PAGE, format!("{before}{table}{after}"))
 }
 
 fn figures(measurement: Option<&Measurement>) -> [String; 5] {
