@@ -137,7 +137,10 @@ fn same_seed_gives_the_same_trace() {
             sleep(secs(1)).await;
             hashes.lock().unwrap().push(cluster.internals().event_log().lock().trace.hash());
         });
-        hashes.into_inner().unwrap()
+        // Seeds run concurrently, and finish in any order.
+        let mut hashes = hashes.into_inner().unwrap();
+        hashes.sort_unstable();
+        hashes
     });
 
     assert!(!first.is_empty());
